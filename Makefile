@@ -46,7 +46,7 @@ SEEDS ?= 1000
 WORKERS ?= 3
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-slow-disk test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-locks bench-raw bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-slow-disk test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 16
@@ -174,8 +174,8 @@ bench-peers: $(BENCH_TOOLS) optimised ## aioraft beside etcd and PySyncObj, in t
 	cargo build --quiet --release --package aioraft-benches --bin without_python
 	@$(BIN)/python benches/side_by_side.py $(ARGS)
 
-bench-locks: $(BENCH_TOOLS) optimised ## A lock of aioraft beside one of etcd and of Redis, in turns (ARGS="--rounds 5 --seconds 2")
-	@$(BIN)/python benches/locks.py $(ARGS)
+bench-calls: $(BENCH_TOOLS) optimised ## Objects, locks and clients beside Redis, etcd and PySyncObj, in turns (ARGS="--rounds 5 --publish")
+	@$(BIN)/python benches/applications.py $(ARGS)
 
 bench-raw: optimised ## aioraft.raw beside raft-rs without Python, in turns (ARGS="--rounds 5 --seconds 2")
 	cargo build --quiet --release --package aioraft-benches --bin raw_pump

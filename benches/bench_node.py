@@ -1,11 +1,9 @@
 """A node of aioraft that measures calls in its own process.
 
-    python bench_node.py NUMBER MEMBERS DATA_DIR [snapshots | dict]      # DATA_DIR "" for memory
-
 It reads commands from standard input, each a line of JSON:
 
-- `{"load": {...}}`: measure calls (load.py). `what` is propose, propose_many, read or lock; with `dict` also put, which
-  needs `{"fill": keys}` first.
+- `{"load": {...}}`: measure calls (load.py). bench_calls.py has the names for `what`.
+- `{"fill": true}`: put a value under each key of the `Dict`.
 - `{"repeat": {"calls": ..., "in_flight": ...}}`: propose without measuring.
 - `{"steady": true}`: propose one value after the other until the end.
 
@@ -16,21 +14,17 @@ as `{"found": {...}}`, `{"repeated": calls}`, `{"filled": keys}`, and with `stea
 
 from __future__ import annotations
 
+import argparse
 import array
 import asyncio
-import itertools
 import json
-import random
-import sys
 import time
 from collections.abc import Callable
 from typing import Any, cast
 
 import aioraft
-from aioraft.objects import Dict
-from load import Call, commands, hold, percentile_ms, run_load, send
-
-MANY = 256
+from bench_calls import MANY, calls_of, new_objects
+from load import Call, commands, percentile_ms, run_load, send
 
 
 class Terms(aioraft.StateMachine[int]):
@@ -94,22 +88,15 @@ async def repeat(node: aioraft.Node[int], *, calls: int, in_flight: int) -> None
     send({"repeated": calls})
 
 
-async def fill(shared: Dict[bytes], keys: int) -> None:
+async def fill(put: Call, keys: int) -> None:
     left = iter(range(keys))
 
     async def client() -> None:
-        for key in left:
-            await shared.put(f"key-{key}", b"")
+        for _ in left:
+            await put(b"")
 
     await asyncio.gather(*(client() for _ in range(MANY)))
     send({"filled": keys})
-
-
-def put_anywhere(shared: Dict[bytes], keys: int) -> Call:
-    shuffled = itertools.cycle(
-        random.sample([f"key-{key}" for key in range(keys)], keys)
-    )  # not part of the measurement
-    return lambda value: shared.put(next(shuffled), value)
 
 
 async def report_leader(node: aioraft.Node[int]) -> None:
@@ -117,29 +104,25 @@ async def report_leader(node: aioraft.Node[int]) -> None:
         send({"leader": newest.leader, "term": newest.term})
 
 
-async def main(loop: TimedLoop, number: int, members: dict[int, str], data_dir: str | None, what: str) -> None:
-    shared = Dict[bytes]() if what == "dict" else None
-    objects = None if shared is None else {"dict": shared}
-    terms = Snapshots() if what else Terms()
-    async with (
-        aioraft.Node(id=number, members=members, data_dir=data_dir, state_machine=terms, objects=objects) as node,
-        asyncio.TaskGroup() as tasks,
-    ):
-        calls: dict[str, list[Call]] = {
-            "propose": [node.propose],
-            "propose_many": [lambda value: node.propose_many([value] * MANY)],
-            "read": [lambda _: node.read_barrier()],
-            "lock": [lambda _: hold(node.lock("bench"))],
-        }
+async def main(loop: TimedLoop, options: argparse.Namespace) -> None:
+    node = aioraft.Node(
+        id=options.number,
+        members={int(member): address for member, address in json.loads(options.members).items()},
+        data_dir=options.data_dir or None,
+        state_machine=Snapshots() if options.snapshots or options.keys else Terms(),
+        objects=new_objects() if options.keys else None,
+        client_socket=options.socket,
+    )
+    async with node, asyncio.TaskGroup() as tasks:
+        calls = calls_of(node, options.keys)
         background = [tasks.create_task(report_leader(node))]
         await node.ready()
         send({"ready": True})
         async for command in commands():
             if "load" in command:
                 await run_load(command, calls, loop.drain_ms)
-            elif "fill" in command and shared is not None:
-                await fill(shared, command["fill"])
-                calls["put"] = [put_anywhere(shared, command["fill"])]
+            elif "fill" in command:
+                await fill(calls["put"][0], options.keys)
             elif "repeat" in command:
                 await repeat(node, **command["repeat"])
             else:
@@ -149,8 +132,12 @@ async def main(loop: TimedLoop, number: int, members: dict[int, str], data_dir: 
 
 
 if __name__ == "__main__":
-    given = json.loads(sys.argv[2])
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("number", type=int)
+    parser.add_argument("members", help="addresses by ids, as JSON")
+    parser.add_argument("data_dir", help="empty for a node in memory")
+    parser.add_argument("--snapshots", action="store_true", help="so that the log is compacted")
+    parser.add_argument("--keys", type=int, default=0, help="have objects, and so many keys in the Dict")
+    parser.add_argument("--socket", help="where clients on this machine connect")
     with asyncio.Runner(loop_factory=TimedLoop) as runner:
-        loop = cast("TimedLoop", runner.get_loop())
-        numbered = {int(member): address for member, address in given.items()}
-        runner.run(main(loop, int(sys.argv[1]), numbered, sys.argv[3] or None, "".join(sys.argv[4:])))
+        runner.run(main(cast("TimedLoop", runner.get_loop()), parser.parse_args()))

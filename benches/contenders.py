@@ -12,6 +12,7 @@ import pathlib
 import shlex
 import shutil
 import sys
+import tempfile
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 
@@ -31,10 +32,10 @@ FSYNCED = "fsynced by a majority"
 class Cluster:
     """A running cluster."""
 
-    client: Child
-    """The process that makes the calls: a replica, or a separate client."""
+    callers: Sequence[Child]
+    """The processes that make the calls: a replica, or separate clients."""
     children: Sequence[Child]
-    """All processes, including the client."""
+    """All processes, including the callers."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -52,6 +53,8 @@ class Contender:
     """The supported kinds of calls. A `read` is linearizable."""
     alarm: str | None = None
     """A text in its log that means that its answers may be wrong."""
+    processes: int = 1
+    """How many processes make the calls."""
 
 
 def alone(name: str, *command: str, answer_means: str) -> Contender:
@@ -61,7 +64,7 @@ def alone(name: str, *command: str, answer_means: str) -> Contender:
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
         async with Child(*command, str(folder), log=folder / "client.log") as client:
             await client.expect("ready")
-            yield Cluster(client, [client])
+            yield Cluster([client], [client])
 
     return Contender(name, answer_means, start)
 
@@ -83,36 +86,50 @@ def from_command(text: str) -> Contender:
     return alone(name, *shlex.split(command), answer_means="as the command line says")
 
 
-def aioraft(*, on_follower: bool = False) -> Contender:
-    @contextlib.asynccontextmanager
-    async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
-        async with AsyncExitStack() as stack:
-            nodes = await aioraft_nodes(stack, folder)
-            leader = await agreed_leader(nodes.values())
-            client = next(node for number, node in nodes.items() if (number != leader) == on_follower)
-            yield Cluster(client, list(nodes.values()))
-
-    return Contender(
-        f"aioraft{', on a follower' if on_follower else ''}",
-        FSYNCED,
-        start,
-        kinds=("propose", "propose_many", "read", "lock"),
-    )
-
-
-def aioraft_dict(keys: int) -> Contender:
-    """Return the contender that puts values into a `Dict` of this many keys, on the leader."""
+def aioraft(*, on_follower: bool = False, keys: int = 0) -> Contender:
+    """Three nodes, one of which makes the calls. With `keys` they have objects, and so many keys in their `Dict`."""
 
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
         async with AsyncExitStack() as stack:
-            nodes = await aioraft_nodes(stack, folder, what="dict")
-            leader = nodes[await agreed_leader(nodes.values())]
-            leader.send(fill=keys)
-            await leader.expect("filled", timeout_s=600)
-            yield Cluster(leader, list(nodes.values()))
+            nodes, leader = await _filled_nodes(stack, folder, keys)
+            client = next(node for number, node in nodes.children.items() if (number != leader) == on_follower)
+            yield Cluster([client], list(nodes.children.values()))
 
-    return Contender(f"aioraft.objects.Dict of {keys:,} keys", FSYNCED, start, kinds=("put",))
+    return Contender(f"aioraft{', on a follower' if on_follower else ''}", FSYNCED, start, kinds=_kinds(keys))
+
+
+def aioraft_clients(count: int, *, unix: bool, keys: int = 0) -> Contender:
+    """The same, with so many clients of the leader that make the calls, each in a process of its own."""
+
+    @contextlib.asynccontextmanager
+    async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
+        async with AsyncExitStack() as stack:
+            nodes, leader = await _filled_nodes(stack, folder, keys)
+            address = f"unix:{nodes.sockets[leader]}" if unix else nodes.addresses[leader]
+            command = (sys.executable, str(HERE / "bench_calls.py"), address, str(keys))
+            clients = [
+                await stack.enter_async_context(Child(*command, log=folder / "client.log")) for _ in range(count)
+            ]
+            await asyncio.gather(*(client.expect("ready") for client in clients))
+            yield Cluster(clients, [*nodes.children.values(), *clients])
+
+    name = f"aioraft, {'a client' if count == 1 else f'{count} clients'} through {'`unix:`' if unix else 'TCP'}"
+    return Contender(name, FSYNCED, start, kinds=_kinds(keys), processes=count)
+
+
+def _kinds(keys: int) -> Sequence[str]:
+    return ("put", "add", "queue") if keys else ("propose", "propose_many", "read", "lock")
+
+
+async def _filled_nodes(stack: AsyncExitStack, folder: pathlib.Path, keys: int) -> tuple[Nodes, int]:
+    """Start three nodes, with so many keys in their `Dict`. Return also the leader's id."""
+    nodes = await aioraft_nodes(stack, folder, f"--keys={keys}")
+    leader = await agreed_leader(nodes.children.values())
+    if keys:
+        nodes.children[leader].send(fill=True)
+        await nodes.children[leader].expect("filled", timeout_s=600)
+    return nodes, leader
 
 
 def without_python() -> Contender:
@@ -128,7 +145,7 @@ def without_python() -> Contender:
                 command = (str(program), str(number), all_members, str(folder / str(number)))
                 nodes[number] = await stack.enter_async_context(Child(*command, log=folder / f"{number}.log"))
             await asyncio.gather(*(node.expect("ready") for node in nodes.values()))
-            yield Cluster(nodes[await agreed_leader(nodes.values())], list(nodes.values()))
+            yield Cluster([nodes[await agreed_leader(nodes.values())]], list(nodes.values()))
 
     def missing() -> str | None:
         return None if program.exists() else f"there is no {program}: `make bench-peers` builds it"
@@ -142,47 +159,57 @@ def one_node(*, durable: bool) -> Contender:
         with reserved_addresses(1) as members:
             async with aioraft_node(1, members, folder, durable=durable) as node:
                 await node.expect("ready")
-                yield Cluster(node, [node])
+                yield Cluster([node], [node])
 
     if durable:
         return Contender("one node", "fsynced on one disk", start)
     return Contender("one node in memory", "applied, and on no disk", start)
 
 
-async def aioraft_nodes(stack: AsyncExitStack, folder: pathlib.Path, *, what: str = "") -> dict[int, Child]:
-    """Start three processes of `bench_node.py`, and wait until they are ready."""
+@dataclasses.dataclass(frozen=True)
+class Nodes:
+    """Running nodes of aioraft, by their ids."""
+
+    children: dict[int, Child]
+    addresses: dict[int, str]
+    sockets: dict[int, str]
+
+
+async def aioraft_nodes(stack: AsyncExitStack, folder: pathlib.Path, *options: str) -> Nodes:
+    """Start three processes of `bench_node.py` with these options, and wait until they are ready."""
     members = stack.enter_context(reserved_addresses(3))
-    nodes = {number: aioraft_node(number, members, folder, what=what) for number in members}
+    short = stack.enter_context(tempfile.TemporaryDirectory())  # the path of a socket has about 100 bytes at most
+    sockets = {number: f"{short}/{number}.sock" for number in members}
+    nodes = {it: aioraft_node(it, members, folder, f"--socket={sockets[it]}", *options) for it in members}
     for node in nodes.values():
         await stack.enter_async_context(node)
     await asyncio.gather(*(node.expect("ready") for node in nodes.values()))
-    return nodes
+    return Nodes(nodes, members, sockets)
 
 
 def aioraft_node(
-    number: int, members: dict[int, str], folder: pathlib.Path, *, durable: bool = True, what: str = ""
+    number: int, members: dict[int, str], folder: pathlib.Path, *options: str, durable: bool = True
 ) -> Child:
-    data_dir = str(folder / str(number)) if durable else ""
-    arguments = (str(number), json.dumps(members), data_dir, *([what] if what else []))
+    arguments = (str(number), json.dumps(members), str(folder / str(number)) if durable else "", *options)
     return Child(sys.executable, str(HERE / "bench_node.py"), *arguments, log=folder / f"{number}.log")
 
 
-def etcd(connections: int) -> Contender:
+def etcd(connections: int, keys: int = 0) -> Contender:
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
         async with AsyncExitStack() as stack:
             peers = stack.enter_context(reserved_addresses(3))
             clients = stack.enter_context(reserved_addresses(3))
             children = [etcd_member(number, peers, clients, folder) for number in peers]
-            command = (sys.executable, str(HERE / "etcd_client.py"), str(connections), *clients.values())
+            command = (sys.executable, str(HERE / "etcd_client.py"), str(connections), str(keys), *clients.values())
             client = Child(*command, log=folder / "client.log")
             for child in (*children, client):
                 await stack.enter_async_context(child)
             await client.expect("ready")
-            yield Cluster(client, [*children, client])
+            yield Cluster([client], [*children, client])
 
     name = f"etcd + aetcd, {connections} connection{'s' if connections > 1 else ''}"
-    return Contender(name, FSYNCED, start, etcd_missing, ("propose", "read", "lock"))
+    return Contender(name, FSYNCED, start, etcd_missing, ("put" if keys else "propose", "read", "lock"))
 
 
 def etcd_member(number: int, peers: dict[int, str], clients: dict[int, str], folder: pathlib.Path) -> Child:
@@ -207,7 +234,7 @@ def etcd_missing() -> str | None:
     return _needs(module="aetcd", program="etcd", package="etcd-server")()
 
 
-def redis() -> Contender:
+def redis(keys: int) -> Contender:
     """One server without replicas."""
 
     @contextlib.asynccontextmanager
@@ -216,16 +243,18 @@ def redis() -> Contender:
             host, port = members[1].rsplit(":", 1)
             durable = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
             server = ("redis-server", "--bind", host, "--port", port, "--dir", str(folder), *durable)
-            client = (sys.executable, str(HERE / "redis_client.py"), members[1])
+            client = (sys.executable, str(HERE / "redis_client.py"), members[1], str(keys))
             async with Child(*server, log=folder / "1.log") as one, Child(*client, log=folder / "client.log") as other:
                 await other.expect("ready")
-                yield Cluster(other, [one, other])
+                yield Cluster([other], [one, other])
 
     missing = _needs(module="redis", program="redis-server", package="redis-server")
-    return Contender("one Redis + redis-py", "fsynced on one disk", start, missing, ("lock",))
+    return Contender(
+        "one Redis + redis-py", "fsynced on one disk", start, missing, ("put", "add", "queue", "read", "lock")
+    )
 
 
-def pysyncobj(*, batch: bool) -> Contender:
+def pysyncobj(*, batch: bool, keys: int = 0) -> Contender:
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
         async with AsyncExitStack() as stack:
@@ -234,16 +263,17 @@ def pysyncobj(*, batch: bool) -> Contender:
             for number, own in members.items():
                 others = [address for other, address in members.items() if other != number]
                 journal = str(folder / f"{number}.journal")
-                command = ("pysyncobj_node.py", journal, "batch" if batch else "single", own, *others)
+                command = ("pysyncobj_node.py", journal, "batch" if batch else "single", str(keys), own, *others)
                 child = Child(sys.executable, str(HERE / command[0]), *command[1:], log=folder / f"{number}.log")
                 children[int(own.rsplit(":", 1)[1])] = await stack.enter_async_context(child)
             await asyncio.gather(*(child.expect("ready") for child in children.values()))
             leader = await agreed_leader(children.values())
-            yield Cluster(children[leader], list(children.values()))
+            yield Cluster([children[leader]], list(children.values()))
 
     name = f"PySyncObj, {'batches (its default)' if batch else 'no batches'}"
+    kinds = ("put", "add", "queue") if keys else ("propose",)
     means, alarm = "in the page cache of a majority, not fsynced", "state machine may have diverged"
-    return Contender(name, means, start, _needs(module="pysyncobj"), alarm=alarm)
+    return Contender(name, means, start, _needs(module="pysyncobj"), kinds, alarm)
 
 
 def _needs(module: str, program: str | None = None, package: str = "") -> Callable[[], str | None]:

@@ -15,7 +15,7 @@ import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 
-from child import Child, Usage, agreed_leader
+from child import Usage, agreed_leader
 from contenders import BARE_BRIDGE, DISK, PLAIN_FUTURES, aioraft, aioraft_nodes, one_node
 from load import Load
 from report import RESULTS, Cell, load_tables, machine, medians, table, write_json
@@ -53,7 +53,7 @@ def plans(seconds: float, in_flights: Sequence[int]) -> list[Plan]:
 async def failover(folder: pathlib.Path) -> float:
     """Kill the leader; return the milliseconds until a proposal of another node is committed in a new term."""
     async with AsyncExitStack() as stack:
-        nodes = await aioraft_nodes(stack, folder)
+        nodes = (await aioraft_nodes(stack, folder)).children
         leader = nodes.pop(await agreed_leader(nodes.values()))
         other = next(iter(nodes.values()))
         other.send(steady=True)
@@ -68,7 +68,7 @@ async def failover(folder: pathlib.Path) -> float:
 async def idle(folder: pathlib.Path, seconds: float) -> float:
     """Return the CPU use of an idle node in a cluster of three, in per cent of a core."""
     async with AsyncExitStack() as stack:
-        nodes: dict[int, Child] = await aioraft_nodes(stack, folder)
+        nodes = (await aioraft_nodes(stack, folder)).children
         await agreed_leader(nodes.values())
         await asyncio.sleep(SETTLE_S)
         usage = Usage(nodes.values())

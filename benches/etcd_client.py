@@ -1,4 +1,4 @@
-"""A client of etcd, through aetcd: `python etcd_client.py CONNECTIONS HOST:PORT HOST:PORT HOST:PORT`.
+"""A client of etcd, through aetcd: `python etcd_client.py CONNECTIONS KEYS HOST:PORT HOST:PORT HOST:PORT`.
 
 All its connections go to the leader, which answers fastest. It reads and writes the same messages as bench_node.py.
 """
@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import sys
 import time
 from collections.abc import Callable, Coroutine
 
 import aetcd
 
-from load import Call, hold, run_loads, send
+from load import Call, hold, run_loads, send, to_keys
 
 TIMEOUT_S = 30.0
 KEY = b"bench"
@@ -43,6 +44,10 @@ def puts(client: aetcd.Client) -> Call:
     return lambda value: put(KEY, value)
 
 
+def spread_puts(client: aetcd.Client, keys: int) -> Call:
+    return to_keys(lambda key, value: client.put(key.encode(), value), keys)
+
+
 def gets(client: aetcd.Client) -> Call:
     get: Callable[[bytes], Coroutine[None, None, object]] = client.get  # linearizable by default
     return lambda _: get(KEY)
@@ -52,16 +57,16 @@ def locks(client: aetcd.Client) -> Call:
     return lambda _: hold(client.lock(KEY + b"-lock"))
 
 
-async def main(connections: int, addresses: list[str]) -> None:
+async def main(connections: int, keys: int, addresses: list[str]) -> None:
     leader = await find_leader(addresses)
     async with contextlib.AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(connect(leader)) for _ in range(connections)]
         for client in clients:
             await client.put(KEY, b"")
         send({"ready": True})
-        kinds = {"propose": puts, "read": gets, "lock": locks}
+        kinds = {"propose": puts, "put": functools.partial(spread_puts, keys=keys), "read": gets, "lock": locks}
         await run_loads({what: [calls(client) for client in clients] for what, calls in kinds.items()})
 
 
 if __name__ == "__main__":
-    asyncio.run(main(int(sys.argv[1]), sys.argv[2:]))
+    asyncio.run(main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3:]))

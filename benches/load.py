@@ -8,6 +8,7 @@ import dataclasses
 import itertools
 import json
 import os
+import random
 import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
@@ -94,6 +95,12 @@ def percentile_ms(seconds: Iterable[float], part: float) -> float:
     """Return a percentile in milliseconds, or 0 if there are no values. `part` is between 0 and 1."""
     ordered = sorted(seconds)
     return ordered[int(len(ordered) * part)] * 1000 if ordered else 0.0
+
+
+def to_keys(put: Callable[[str, bytes], Awaitable[object]], keys: int) -> Call:
+    """Return a call that puts its value under one of so many keys, which take turns in a random order."""
+    shuffled = itertools.cycle(random.sample([f"key-{key}" for key in range(keys)], keys))
+    return lambda value: put(next(shuffled), value)
 
 
 async def hold(lock: AbstractAsyncContextManager[object]) -> None:

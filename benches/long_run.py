@@ -47,7 +47,7 @@ async def memory(proposals: int, folder: pathlib.Path) -> list[dict[str, float]]
     """Return the resident memory of all three processes after each tenth of the proposals."""
     found: list[dict[str, float]] = []
     async with AsyncExitStack() as stack:
-        nodes = await aioraft_nodes(stack, folder, what="snapshots")
+        nodes = (await aioraft_nodes(stack, folder, "--snapshots")).children
         leader = nodes[await agreed_leader(nodes.values())]
         for step in range(STEPS):
             usage = Usage(nodes.values())

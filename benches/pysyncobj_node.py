@@ -1,4 +1,6 @@
-"""A node of PySyncObj that measures calls in its own process: `python pysyncobj_node.py JOURNAL BATCH OWN OTHER OTHER`.
+"""A node of PySyncObj that measures calls in its own process.
+
+    python pysyncobj_node.py JOURNAL BATCH KEYS OWN OTHER OTHER
 
 PySyncObj calls back on its own thread. The results are passed to the asyncio loop in batches, which is the cheapest way
 to await them. It reads and writes the same messages as bench_node.py.
@@ -8,11 +10,14 @@ from __future__ import annotations
 
 import asyncio
 import collections
+import functools
 import sys
+from collections.abc import Callable
 
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
+from pysyncobj.batteries import ReplCounter, ReplDict, ReplQueue
 
-from load import run_loads, send
+from load import Call, run_loads, send, to_keys
 
 TIMEOUT_S = 30.0
 POLL_INTERVAL_S = 0.2
@@ -29,15 +34,14 @@ class Replica(SyncObj):  # type: ignore[misc]  # it has no types
 class Awaitables:
     """Asyncio futures for calls whose results arrive on another thread."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._replica = replica
         self._ended: collections.deque[tuple[asyncio.Future[None], int]] = collections.deque()
         self._is_woken = False
 
-    def propose(self, value: bytes) -> asyncio.Future[None]:
+    def call(self, method: Callable[..., object], *args: object) -> asyncio.Future[None]:
         future = self._loop.create_future()
-        self._replica.take(value, callback=lambda _, reason: self._end(future, reason))
+        method(*args, callback=lambda _, reason: self._end(future, reason))
         return future
 
     def _end(self, future: asyncio.Future[None], reason: int) -> None:
@@ -65,16 +69,31 @@ async def report_leader(replica: Replica) -> None:
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def main(journal: str, use_batch: bool, own: str, others: list[str]) -> None:
-    replica = Replica(own, others, SyncObjConf(journalFile=journal, appendEntriesUseBatch=use_batch))
+async def main(journal: str, use_batch: bool, keys: int, own: str, others: list[str]) -> None:
+    shared, counter, queue = ReplDict(), ReplCounter(), ReplQueue()
+    conf = SyncObjConf(journalFile=journal, appendEntriesUseBatch=use_batch)
+    replica = Replica(own, others, conf, consumers=[shared, counter, queue] if keys else None)
     async with asyncio.timeout(TIMEOUT_S):
         while not replica.isReady():  # noqa: ASYNC110  # its callback runs on another thread
             await asyncio.sleep(POLL_INTERVAL_S)
     send({"ready": True})
     reporting = asyncio.create_task(report_leader(replica))
-    await run_loads({"propose": [Awaitables(replica).propose]})
+    call = Awaitables().call
+
+    async def pass_through(value: bytes) -> None:
+        """Two commands: this queue has no leases."""
+        await call(queue.put, value)
+        await call(queue.get)
+
+    calls: dict[str, list[Call]] = {
+        "propose": [functools.partial(call, replica.take)],
+        "put": [to_keys(functools.partial(call, shared.set), keys)],
+        "add": [lambda _: call(counter.inc)],
+        "queue": [pass_through],
+    }
+    await run_loads(calls)
     reporting.cancel()
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1], sys.argv[2] == "batch", sys.argv[3], sys.argv[4:]))
+    asyncio.run(main(sys.argv[1], sys.argv[2] == "batch", int(sys.argv[3]), sys.argv[4], sys.argv[5:]))

@@ -1,4 +1,4 @@
-"""A client of Redis, through redis-py: `python redis_client.py HOST:PORT`.
+"""A client of Redis, through redis-py: `python redis_client.py HOST:PORT KEYS`.
 
 It reads and writes the same messages as bench_node.py.
 """
@@ -7,24 +7,42 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from typing import Any
 
 from redis.asyncio import Redis
 from redis.asyncio.retry import Retry
 from redis.backoff import ConstantBackoff
 
-from load import hold, run_loads, send
+from load import Call, hold, run_loads, send, to_keys
 
 LOCK_TTL_S = 10  # the default of aioraft's locks
+CONNECTIONS_MAX = 4096  # redis-py needs one for each call in flight
 
 
-async def main(address: str) -> None:
+def calls_of(client: Any, keys: int) -> dict[str, list[Call]]:
+    async def pass_through(value: bytes) -> None:
+        """The reliable queue of Redis' manual: an item is in a second list until it is done."""
+        await client.lpush("queue", value)
+        await client.lrem("taken", -1, await client.lmove("queue", "taken", "RIGHT", "LEFT"))
+
+    return {
+        "put": [to_keys(client.set, keys)],
+        "add": [lambda _: client.incr("counter")],
+        "queue": [pass_through],
+        "read": [lambda _: client.get("counter")],
+        "lock": [lambda _: hold(client.lock("bench", timeout=LOCK_TTL_S))],
+    }
+
+
+async def main(address: str, keys: int) -> None:
     host, port = address.rsplit(":", 1)
     # The server may not be ready yet.
-    async with Redis(host=host, port=int(port), retry=Retry(ConstantBackoff(0.1), 300)) as client:
+    retry = Retry(ConstantBackoff(0.1), 300)
+    async with Redis(host=host, port=int(port), retry=retry, max_connections=CONNECTIONS_MAX) as client:
         await client.ping()
         send({"ready": True})
-        await run_loads({"lock": [lambda _: hold(client.lock("bench", timeout=LOCK_TTL_S))]})
+        await run_loads(calls_of(client, keys))
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1]))
+    asyncio.run(main(sys.argv[1], int(sys.argv[2])))

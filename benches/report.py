@@ -174,6 +174,13 @@ def machine() -> dict[str, Any]:
     }
 
 
+def described(about: dict[str, Any], rounds: int, seconds: float) -> str:
+    """Return the sentence above published tables. `about` is what `machine` has returned."""
+    on = f"{about['cpu']}, {about['cores']} cores, Linux {about['kernel']}, Python {about['python']}"
+    on += "".join(f", {name} {version}" for name, version in about["versions"].items() if version)
+    return f"Medians of {rounds} rounds of {seconds:g} s; {on}."
+
+
 def _first_line(*command: str) -> str | None:
     if shutil.which(command[0]) is None:
         return None

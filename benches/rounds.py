@@ -61,8 +61,12 @@ def alarms(contender: Contender, folder: pathlib.Path) -> str | None:
 async def measure(cluster: Cluster, load: Load) -> dict[str, Any]:
     """Run a load, and return its results with the CPU time and memory of all processes."""
     usage = Usage(cluster.children)
-    cluster.client.send(load=dataclasses.asdict(load))
-    found: dict[str, Any] = await cluster.client.expect("found", load.seconds + 60)
-    if "failed" in found:
-        return found
+    share = dataclasses.replace(load, in_flight=load.in_flight // len(cluster.callers))
+    for caller in cluster.callers:
+        caller.send(load=dataclasses.asdict(share))
+    of_callers: list[dict[str, Any]] = [await caller.expect("found", load.seconds + 60) for caller in cluster.callers]
+    if failed := [found for found in of_callers if "failed" in found]:
+        return failed[0]
+    # Rates add up. Of times, the slowest caller's count.
+    found = {key: (sum if key in ("rate", "calls") else max)(it[key] for it in of_callers) for key in of_callers[0]}
     return {"cpu_us": usage.cpu_s() / found["calls"] * 1e6, "peak_mib": usage.peak_bytes() / 2**20} | found

@@ -16,7 +16,7 @@ import sys
 import chart
 from contenders import DISK, aioraft, etcd, from_command, pysyncobj, without_python
 from load import Load
-from report import PAGE, README, RESULTS, comparison, load_tables, machine, medians, publish, write_json
+from report import PAGE, README, RESULTS, comparison, described, load_tables, machine, medians, publish, write_json
 from rounds import Plan, in_turns
 
 NAME = "side-by-side"
@@ -67,10 +67,7 @@ async def main(options: argparse.Namespace) -> None:
     drawing.write_text(chart.side_by_side(cells_drawn, chart.failover(RESULTS)))
     print(f"written: {path}, {drawing}", file=sys.stderr)
     if options.publish:
-        on = f"{about['cpu']}, {about['cores']} cores, Linux {about['kernel']}, Python {about['python']}"
-        on += "".join(f", {name} {version}" for name, version in about["versions"].items() if version)
-        tables = f"Medians of {options.rounds} rounds of {options.seconds:g} s; {on}.\n\n{comparison(middle)}"
-        publish(NAME, tables, PAGE)
+        publish(NAME, f"{described(about, options.rounds, options.seconds)}\n\n{comparison(middle)}", PAGE)
         shutil.copy(drawing, PAGE.with_name(drawing.name))
         publish(NAME, f"![Proposals a second and failover, side by side](docs/{drawing.name})\n", README)
 

@@ -63,12 +63,23 @@ def test_threads_are_measured_beside_tasks(tmp_path: pathlib.Path) -> None:
 
 
 def test_locks_are_measured_beside_plain_proposals(tmp_path: pathlib.Path) -> None:
-    printed = run("locks.py", "--only", "aioraft", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
-    assert "a lock of aioraft" in printed
-    found = cells_of(tmp_path / "out" / "locks.json")
-    for who in ("aioraft", "aioraft, on a follower"):
+    short = ("--calls", "propose", "lock", "--in-flight", "1", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
+    printed = run("applications.py", "--only", "aioraft", *short)
+    assert "median ms, 1 in flight" in printed
+    found = cells_of(tmp_path / "out" / "applications.json")
+    for who in ("aioraft", "aioraft, a client through TCP"):
         for what in ("lock", "propose"):
             assert found[who, what, 1, 64]["p50_ms"] > 0
+
+
+def test_objects_are_measured_on_a_node_and_through_clients(tmp_path: pathlib.Path) -> None:
+    calls = ("put", "add", "queue")
+    short = ("--calls", *calls, "--in-flight", "8", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
+    run("applications.py", "--only", "aioraft", *short)
+    found = cells_of(tmp_path / "out" / "applications.json")
+    for who in ("aioraft", "aioraft, a client through TCP", "aioraft, 4 clients through `unix:`"):
+        for what in calls:
+            assert found[who, what, 8, 64]["rate"] > 0
 
 
 def test_end_to_end_measures_every_step_failover_and_idle_nodes(tmp_path: pathlib.Path) -> None:

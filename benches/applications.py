@@ -1,0 +1,103 @@
+"""Measures the calls that applications make most, beside the systems that they would use instead (`make bench-calls`).
+
+aioraft, etcd and PySyncObj have three processes each, Redis has one. The systems take turns.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import pathlib
+import sys
+from collections.abc import Sequence
+
+from contenders import Contender, aioraft, aioraft_clients, etcd, pysyncobj, redis
+from load import Load
+from report import PAGE, RESULTS, Cell, described, machine, medians, publish, table, write_json
+from rounds import Plan, in_turns
+
+NAME = "applications"
+CALLS = {
+    "propose": "`propose`",
+    "put": "`Dict.put`",
+    "add": "`Counter.add`",
+    "queue": "`Queue`: put, take, done",
+    "read": "read",
+    "lock": "lock, release",
+}
+WORKERS = 4
+
+
+def contenders(keys: int) -> list[Contender]:
+    """Return all systems. aioraft has two clusters under each name: one for plain proposals, and one with objects."""
+    ours = [
+        contender
+        for filled in (0, keys)
+        for contender in (
+            aioraft(keys=filled),
+            aioraft_clients(1, unix=False, keys=filled),
+            aioraft_clients(WORKERS, unix=True, keys=filled),
+        )
+    ]
+    return [*ours, redis(keys), etcd(connections=1, keys=keys), pysyncobj(batch=False, keys=keys)]
+
+
+def plan(systems: Sequence[Contender], options: argparse.Namespace) -> Plan:
+    """Return the loads of each system. A lock has one holder, so it is measured only with one in flight."""
+
+    def loads(system: Contender) -> list[Load]:
+        return [
+            Load(in_flight=in_flight, seconds=options.seconds, what=what)
+            for what in options.calls
+            for in_flight in options.in_flight
+            if what in system.kinds and in_flight >= system.processes and (what != "lock" or in_flight == 1)
+        ]
+
+    return [(system, loads(system)) for system in systems if loads(system)]
+
+
+def tables(cells: Sequence[Cell]) -> str:
+    """Return a table for each number in flight: the median time for one, and the rate for more."""
+    text = ""
+    for in_flight in sorted({cell.load.in_flight for cell in cells}):
+        title, key = ("median ms", "p50_ms") if in_flight == 1 else ("per second", "rate")
+        found = {(cell.who, cell.load.what): cell.found for cell in cells if cell.load.in_flight == in_flight}
+        calls = [what for what in CALLS if any(what == measured for _, measured in found)]
+        rows = [
+            (who, *(found[who, what].get(key, "failed") if (who, what) in found else None for what in calls))
+            for who in dict.fromkeys(who for who, _ in found)
+        ]
+        text += table((f"{title}, {in_flight} in flight", *(CALLS[what] for what in calls)), rows) + "\n"
+    return text.removesuffix("\n")
+
+
+async def main(options: argparse.Namespace) -> None:
+    systems = [one for one in contenders(options.keys) if any(part in one.name for part in options.only)]
+    left_out = {one.name: why for one in systems if (why := one.missing())}
+    for name, why in left_out.items():
+        print(f"{name} is left out: {why}", file=sys.stderr)
+    about = machine()
+    planned = plan([one for one in systems if one.name not in left_out], options)
+    cells = await in_turns([planned], options.rounds, options.dir)
+    middle = medians(cells)
+    print(tables(middle))
+    result = {"machine": about, "left_out": left_out, "medians": middle, "rounds": cells}
+    print(f"written: {write_json(NAME, result, options.out)}", file=sys.stderr)
+    if options.publish:
+        publish(NAME, f"{described(about, options.rounds, options.seconds)}\n\n{tables(middle)}", PAGE)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
+    parser.add_argument("--in-flight", type=int, nargs="+", default=[1, 256])
+    parser.add_argument("--calls", nargs="+", choices=list(CALLS), default=list(CALLS))
+    parser.add_argument("--keys", type=int, default=10_000, help="how many keys the puts go to")
+    parser.add_argument(
+        "--only", nargs="+", default=[""], metavar="PART", help="measure only systems with this in their name"
+    )
+    parser.add_argument("--dir", default=".", help="on the disk to measure")
+    parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
+    parser.add_argument("--publish", action="store_true", help="also put the tables into docs/performance.md")
+    asyncio.run(main(parser.parse_args()))

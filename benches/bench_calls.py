@@ -1,0 +1,54 @@
+"""The calls of aioraft that are measured, on a node or a client.
+
+Run as a program, this is a client: `python bench_calls.py ADDRESS KEYS`. It reads and writes the same messages as
+bench_node.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from typing import Any
+
+import aioraft
+from aioraft.objects import Counter, Dict, Queue
+from load import Call, hold, run_loads, send, to_keys
+
+MANY = 256
+
+
+def new_objects() -> dict[str, aioraft.Replicated]:
+    return {"dict": Dict[bytes](), "counter": Counter(), "queue": Queue[bytes]()}
+
+
+def calls_of(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
+    """Return the calls by their names in `Load.what`. Those of objects need `keys`, the size of the `Dict`."""
+    calls: dict[str, list[Call]] = {
+        "propose": [cluster.propose],
+        "propose_many": [lambda value: cluster.propose_many([value] * MANY)],
+        "read": [lambda _: cluster.read_barrier()],
+        "lock": [lambda _: hold(cluster.lock("bench"))],
+    }
+    if not keys:
+        return calls
+    shared, counter = Dict[bytes].on(cluster, "dict"), Counter.on(cluster, "counter")
+    queue = Queue[bytes].on(cluster, "queue")
+
+    async def pass_through(value: bytes) -> None:
+        await queue.put(value)
+        job = await queue.take()
+        assert job is not None, "each task puts an item before it takes one"
+        await queue.done(job.lease)
+
+    return calls | {"put": [to_keys(shared.put, keys)], "add": [lambda _: counter.add(1)], "queue": [pass_through]}
+
+
+async def main(address: str, keys: int) -> None:
+    async with aioraft.connect(address, objects=new_objects() if keys else None) as client:
+        calls = calls_of(client, keys)
+        send({"ready": True})
+        await run_loads(calls)
+
+
+if __name__ == "__main__":
+    asyncio.run(main(sys.argv[1], int(sys.argv[2])))
