@@ -36,9 +36,9 @@ except ImportError as _missing:
 
 from ._web._admin import Admin
 from ._web._exchange import SLOW_READER_S, Request
-from ._web._handlers import NODE, PROXY, Proxy, answer_errors, linearizable, on_leader
+from ._web._handlers import FORWARDER, NODE, Forwarder, answer_errors, linearizable, on_leader
 from ._web._leaving import SIGNALS, Leaving, hand_over, running
-from ._web._watch import Watch
+from ._web._watch import Recorder
 
 __all__ = ["NODE", "admin", "hand_over", "linearizable", "on_leader", "setup"]
 
@@ -80,8 +80,8 @@ def setup(
     if where in app:
         raise ValueError(f"the application has a node under {where!r} already: give this one a key of its own")
     app[where] = node
-    if PROXY not in app:
-        app[PROXY] = Proxy()
+    if FORWARDER not in app:
+        app[FORWARDER] = Forwarder()
         app[_LEAVING] = []
     if answers_errors and _ANSWERS not in app:
         app[_ANSWERS] = True
@@ -92,7 +92,7 @@ def setup(
             if _is_run_by_aiohttp():
                 _leaving(app).add(node, linger)
             yield
-            await app[PROXY].close()
+            await app[FORWARDER].close()
 
     app.cleanup_ctx.append(lifetime)
     return where
@@ -137,7 +137,7 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
         raise web.HTTPPermanentRedirect(f"{request.rel_url.raw_path}/")
 
     async def watch(_: web.Application) -> AsyncIterator[None]:
-        Watch.of(node)
+        Recorder.of(node)
         yield
 
     async def end(_: web.Application) -> None:

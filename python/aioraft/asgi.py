@@ -24,7 +24,7 @@ from ._errors import RaftError
 from ._web._admin import Admin
 from ._web._exchange import SLOW_READER_S, Answer, Request, refusal
 from ._web._leaving import hand_over, handle_signals_first, running
-from ._web._watch import Watch
+from ._web._watch import Recorder
 
 __all__ = ["admin", "hand_over", "lifespan"]
 
@@ -75,7 +75,7 @@ def lifespan(
                         yield state
             finally:
                 undo()
-                Watch.of(node).end()
+                Recorder.of(node).end()
 
     return live
 

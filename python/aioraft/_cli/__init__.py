@@ -22,7 +22,7 @@ from typing import Final, NoReturn
 
 import aioraft
 
-from ._command import Command, CommandError, Parser, Status, near
+from ._command import CommandError, ExitStatus, Parser, Subcommand, near
 
 __all__ = ["commands", "main", "run"]
 
@@ -43,14 +43,14 @@ _MODULES: Final = {
 """The modules, and the commands of each, in the order of `aioraft --help`."""
 
 
-def commands(typed: Sequence[str] = ()) -> list[Command]:
+def commands(typed: Sequence[str] = ()) -> list[Subcommand]:
     """Import the module of the command that `typed` begins with, and return its commands.
 
     Return all commands if `typed` begins with none of them. Scripts and probes call `aioraft` often, and importing
     all modules takes several times as long as what most commands do.
     """
     named = [module for module, names in _MODULES.items() if typed and typed[0] in names]
-    found: list[Command] = []
+    found: list[Subcommand] = []
     for module in named or _MODULES:
         found += importlib.import_module(f".{module}", __name__).COMMANDS
     return found
@@ -80,7 +80,7 @@ def run() -> NoReturn:
         os.dup2(
             os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno()
         )  # otherwise Python tries to write again at exit, and reports another error
-        status = Status.UNREADABLE
+        status = ExitStatus.UNREADABLE
     sys.exit(status)
 
 
@@ -105,7 +105,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     Raises SystemExit for `--help`, `--version` and wrong arguments.
     """
     parsed = _parse(sys.argv[1:] if arguments is None else list(arguments))
-    command: Command = parsed.command
+    command: Subcommand = parsed.command
     try:
         return command.run(parsed)
     except CommandError as error:
@@ -125,7 +125,7 @@ def _parse(typed: list[str]) -> argparse.Namespace:
 
 
 def _parser(typed: Sequence[str] = ()) -> Parser:
-    statuses = "\n".join(f"  {status.value}  {status.meaning}" for status in Status)
+    statuses = "\n".join(f"  {status.value}  {status.meaning}" for status in ExitStatus)
     parser = Parser(
         prog="aioraft",
         description="Looks after the nodes of an aioraft cluster, and what they keep on disk.",

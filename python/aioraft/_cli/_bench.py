@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias, TypedDict, cast
 
 import aioraft
 
-from ._command import Command, CommandError, Status, columns, count, seconds, sections
+from ._command import CommandError, ExitStatus, Subcommand, columns, count, seconds, sections
 
 if TYPE_CHECKING:
     import pathlib
@@ -44,13 +44,13 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print JSON, for scripts")
 
 
-def _run(arguments: argparse.Namespace) -> Status:
+def _run(arguments: argparse.Namespace) -> ExitStatus:
     report = measure(arguments)
     sys.stdout.write(json.dumps(report, indent=2) + "\n" if arguments.json else sections(_parts(report)))
-    return Status.OK
+    return ExitStatus.OK
 
 
-_BENCH = Command(
+_BENCH = Subcommand(
     name="bench",
     summary="measure a cluster with your configuration on your disk",
     description="""\
@@ -110,7 +110,7 @@ def measure(arguments: argparse.Namespace) -> BenchReport:
             found = asyncio.run(_measure(arguments, pathlib.Path(folder)))
     except OSError as error:
         reason = f"{arguments.dir} cannot be used: {error.strerror or error}"
-        raise CommandError(f"{reason}; give --dir a folder that can be written to", Status.UNREADABLE) from error
+        raise CommandError(f"{reason}; give --dir a folder that can be written to", ExitStatus.UNREADABLE) from error
     except KeyboardInterrupt:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.raise_signal(signal.SIGINT)
@@ -159,7 +159,7 @@ async def _measure(arguments: argparse.Namespace, folder: pathlib.Path) -> dict[
     said: _Said = asyncio.Queue()
     async with contextlib.AsyncExitStack() as stack:
         members = stack.enter_context(_reserved_addresses(arguments.nodes))
-        nodes = {number: _Process(number, members, folder, arguments.config, said) for number in members}
+        nodes = {number: _NodeProcess(number, members, folder, arguments.config, said) for number in members}
         for node in nodes.values():
             await stack.enter_async_context(node)
         async with _deadline(_START_S, "the nodes did not agree on a leader"):
@@ -168,7 +168,7 @@ async def _measure(arguments: argparse.Namespace, folder: pathlib.Path) -> dict[
         async with _deadline(arguments.seconds + _GRACE_S, "the load did not end"):
             found = await _found(said)
     if not found["proposals"]:
-        raise CommandError("no proposal was answered in this time: give it more --seconds", Status.LATE)
+        raise CommandError("no proposal was answered in this time: give it more --seconds", ExitStatus.LATE)
     return found
 
 
@@ -196,7 +196,7 @@ async def _found(said: _Said) -> dict[str, Any]:
 
 def _message(number: int, message: dict[str, Any] | str) -> dict[str, Any]:
     if isinstance(message, str):
-        raise CommandError(f"node {number} ended: {message}", Status.REFUSED)
+        raise CommandError(f"node {number} ended: {message}", ExitStatus.REFUSED)
     return message
 
 
@@ -206,10 +206,12 @@ async def _deadline(seconds: float, what: str) -> AsyncGenerator[None]:
         async with asyncio.timeout(seconds):
             yield
     except TimeoutError:
-        raise CommandError(f"{what} within {seconds:g} s: is this machine busy, or its disk?", Status.LATE) from None
+        raise CommandError(
+            f"{what} within {seconds:g} s: is this machine busy, or its disk?", ExitStatus.LATE
+        ) from None
 
 
-class _Process:
+class _NodeProcess:
     """The process of a node, and a task that passes its messages on."""
 
     def __init__(
@@ -222,7 +224,7 @@ class _Process:
         self._process: asyncio.subprocess.Process
         self._listening: asyncio.Task[None]
 
-    async def __aenter__(self) -> _Process:
+    async def __aenter__(self) -> _NodeProcess:
         with self._log.open("wb") as log:
             self._process = await asyncio.create_subprocess_exec(
                 sys.executable,
@@ -380,10 +382,10 @@ def load_config(name: str | None) -> aioraft.Config:
         raise CommandError(
             f"--config {name} cannot be imported ({type(error).__name__}: {error}): it takes MODULE:NAME, such as "
             "app.settings:CONFIG, of a module that can be imported from here",
-            Status.USAGE,
+            ExitStatus.USAGE,
         ) from error
     if not isinstance(config, aioraft.Config):
-        raise CommandError(f"--config {name} is no aioraft.Config but a {type(config).__name__}", Status.USAGE)
+        raise CommandError(f"--config {name} is no aioraft.Config but a {type(config).__name__}", ExitStatus.USAGE)
     return dataclasses.replace(config, tls=None)
 
 

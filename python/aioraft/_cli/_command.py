@@ -12,10 +12,10 @@ from typing import Any, Final, NoReturn
 from aioraft._errors import holds_pem
 
 __all__ = [
-    "Command",
     "CommandError",
+    "ExitStatus",
     "Parser",
-    "Status",
+    "Subcommand",
     "columns",
     "count",
     "near",
@@ -30,7 +30,7 @@ __all__ = [
 _SECONDS_MAX = 1e6
 
 
-class Status(enum.IntEnum):
+class ExitStatus(enum.IntEnum):
     """The exit status of a command. Scripts rely on these numbers: none of them ever gets another meaning."""
 
     OK = 0
@@ -50,31 +50,31 @@ class Status(enum.IntEnum):
 
 
 _MEANINGS = {
-    Status.OK: "success",
-    Status.UNWELL: "a problem was found: no leader, or a data directory that a node would not start from",
-    Status.USAGE: "the arguments are wrong",
-    Status.UNREADABLE: "a file or directory cannot be used: missing, no permission, a newer format, or in use",
-    Status.UNREACHABLE: (
+    ExitStatus.OK: "success",
+    ExitStatus.UNWELL: "a problem was found: no leader, or a data directory that a node would not start from",
+    ExitStatus.USAGE: "the arguments are wrong",
+    ExitStatus.UNREADABLE: "a file or directory cannot be used: missing, no permission, a newer format, or in use",
+    ExitStatus.UNREACHABLE: (
         "no node accepted the request: unreachable, of another cluster, or closed to commands from this machine"
     ),
-    Status.REFUSED: "it was refused, with the reason",
-    Status.LATE: "it was not done in time",
-    Status.UNKNOWN: "it may have been done, or may still be: check before you repeat it",
-    Status.STOPPED: "the node has stopped after an error, or could not start: correct that, then start it again",
-    Status.EXPELLED: "the node is no longer a member of its cluster: a restart would end the same way",
+    ExitStatus.REFUSED: "it was refused, with the reason",
+    ExitStatus.LATE: "it was not done in time",
+    ExitStatus.UNKNOWN: "it may have been done, or may still be: check before you repeat it",
+    ExitStatus.STOPPED: "the node has stopped after an error, or could not start: correct that, then start it again",
+    ExitStatus.EXPELLED: "the node is no longer a member of its cluster: a restart would end the same way",
 }
 
 
 class CommandError(Exception):
     """Ends a command: one sentence that says what happened and what to do, and the exit status."""
 
-    def __init__(self, message: str, status: Status) -> None:
+    def __init__(self, message: str, status: ExitStatus) -> None:
         super().__init__(message)
         self.status = status
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
-class Command:
+class Subcommand:
     """A command of `aioraft`."""
 
     name: str
@@ -86,7 +86,7 @@ class Command:
     add_arguments: Callable[[argparse.ArgumentParser], None]
     """Adds the arguments to a parser."""
     run: Callable[[argparse.Namespace], int]
-    """Runs the command. Returns a `Status`, or the exit status of a program that it has run. Raises CommandError."""
+    """Runs the command. Returns an `ExitStatus`, or that of a program that it has run. Raises CommandError."""
 
 
 def count(text: str) -> int:
@@ -111,7 +111,7 @@ def need(*modules: str) -> None:
 
     for module in modules:
         if importlib.util.find_spec(module) is None:
-            raise CommandError(f"{module} is not installed: pip install 'aioraft[cli]' brings it", Status.USAGE)
+            raise CommandError(f"{module} is not installed: pip install 'aioraft[cli]' brings it", ExitStatus.USAGE)
 
 
 _WIDTH_MAX: Final = 80

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from typing import Final, TypeAlias
 
-from ._command import Command, Status
+from ._command import ExitStatus, Subcommand
 
 __all__ = ["COMMANDS"]
 
@@ -19,7 +19,7 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("shell", metavar="SHELL", choices=sorted(_SCRIPTS), help="bash, fish or zsh")
 
 
-def _run(arguments: argparse.Namespace) -> Status:
+def _run(arguments: argparse.Namespace) -> ExitStatus:
     from . import commands  # it has this command, too
 
     found: dict[str, tuple[str, list[argparse.Action]]] = {}
@@ -28,7 +28,7 @@ def _run(arguments: argparse.Namespace) -> Status:
         command.add_arguments(parser)
         found[command.name] = (command.summary, [it for it in parser._actions if it.option_strings])
     sys.stdout.write("".join(f"{line}\n" for line in _SCRIPTS[arguments.shell](found)))
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _help(action: argparse.Action) -> str:
@@ -110,7 +110,7 @@ def _fish(commands: _Commands) -> Iterator[str]:
 
 _SCRIPTS: Final = {"bash": _bash, "fish": _fish, "zsh": _zsh}
 
-_COMPLETION = Command(
+_COMPLETION = Subcommand(
     name="completion",
     summary="print a script that completes commands and options in your shell",
     description="""\

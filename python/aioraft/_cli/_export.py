@@ -17,7 +17,7 @@ from aioraft import _client, _core
 from aioraft._config import Config
 from aioraft._errors import AppliedWithoutResultError, Outcome, RaftError
 
-from ._command import Command, CommandError, Status, need, seconds
+from ._command import CommandError, ExitStatus, Subcommand, need, seconds
 from ._groups import add_group_argument
 from ._json_lines import LineError, Record, from_json, hashable, kinds, records, to_json
 from ._nodes import add_cluster_arguments, add_node_arguments, ask, client_addresses, status_of, tls_of
@@ -34,25 +34,27 @@ def _export_arguments(parser: argparse.ArgumentParser) -> None:
     add_group_argument(parser)
 
 
-def _run_export(arguments: argparse.Namespace) -> Status:
+def _run_export(arguments: argparse.Namespace) -> ExitStatus:
     need("msgspec")
     found = _take(arguments)
     unknown = [name for name in arguments.objects if name not in found.names]
     if unknown:
-        raise CommandError(f"the nodes have no object {unknown[0]!r}: they have {_listed(found.names)}", Status.REFUSED)
+        raise CommandError(
+            f"the nodes have no object {unknown[0]!r}: they have {_listed(found.names)}", ExitStatus.REFUSED
+        )
     wanted = arguments.objects or sorted(found.names)
     left_out = [name for name in wanted if name not in found.targets]
     if left_out and arguments.objects:
-        raise CommandError(_not_exportable(left_out), Status.REFUSED)
+        raise CommandError(_not_exportable(left_out), ExitStatus.REFUSED)
     for name in wanted:
         for record in found.records(name):
             sys.stdout.write(f"{json.dumps(record)}\n")
     if left_out:
-        raise CommandError(f"{_not_exportable(left_out)}; all others are written", Status.REFUSED)
-    return Status.OK
+        raise CommandError(f"{_not_exportable(left_out)}; all others are written", ExitStatus.REFUSED)
+    return ExitStatus.OK
 
 
-def _take(arguments: argparse.Namespace) -> _Found:
+def _take(arguments: argparse.Namespace) -> _FoundObjects:
     """Read the objects from a temporary backup, so that all of them are as of the same log entry."""
     import tempfile  # most commands do not need it
 
@@ -73,9 +75,9 @@ def _take(arguments: argparse.Namespace) -> _Found:
                     "`aioraft backup` saves all\n"
                 )
             chunks = iter(_core.read_backup(file, group is not None))
-            return _Found(chunks, "the nodes have" if group is None else f"{'/'.join(group)} has")
+            return _FoundObjects(chunks, "the nodes have" if group is None else f"{'/'.join(group)} has")
         except (OSError, RaftError) as error:
-            raise CommandError(str(error), Status.UNREADABLE) from error
+            raise CommandError(str(error), ExitStatus.UNREADABLE) from error
 
 
 @contextlib.contextmanager
@@ -107,7 +109,7 @@ def _not_exportable(names: list[str]) -> str:
     )
 
 
-class _Found:
+class _FoundObjects:
     """The objects in a backup."""
 
     def __init__(self, chunks: Iterator[bytes], who_has: str) -> None:
@@ -118,7 +120,7 @@ class _Found:
         decode = decoder(Any)
         beginning = next(chunks, b"")
         if not beginning.startswith(_BEGINNING):
-            raise CommandError(f"{who_has} no replicated objects: `aioraft backup` takes all", Status.REFUSED)
+            raise CommandError(f"{who_has} no replicated objects: `aioraft backup` takes all", ExitStatus.REFUSED)
         head = decode(beginning[len(_BEGINNING) :])
         self._now: float = head["timestamp_ns"] / 1e9
         self.targets: dict[str, Replicated] = {}
@@ -174,7 +176,7 @@ class _Found:
             try:
                 yield {"object": name, "kind": kind, **{key: to_json(value) for key, value in record.items()}}
             except TypeError as error:
-                raise CommandError(f"{name!r} cannot be exported: {error}", Status.REFUSED) from error
+                raise CommandError(f"{name!r} cannot be exported: {error}", ExitStatus.REFUSED) from error
 
     def _of_dict(self, target: Any) -> Iterator[Record]:
         for key, value in target._items.items():
@@ -196,7 +198,7 @@ class _Found:
     def _left(self, ends: float) -> float:
         return max(ends - self._now, 0.001)
 
-    _items: ClassVar[dict[str, Callable[[_Found, Any], Iterator[Record]]]] = {
+    _items: ClassVar[dict[str, Callable[[_FoundObjects, Any], Iterator[Record]]]] = {
         "Counter": lambda _, target: iter([{"value": target.total}]),
         "Dict": _of_dict,
         "List": lambda _, target: (
@@ -209,7 +211,7 @@ class _Found:
     """Functions that return the items of an object, by its class."""
 
 
-_EXPORT = Command(
+_EXPORT = Subcommand(
     name="export",
     summary="write replicated objects as lines of JSON",
     description="""\
@@ -301,7 +303,7 @@ _PUTS: Final[dict[str, Callable[[Any, list[dict[str, Any]]], Awaitable[Any]]]] =
 """Functions that put items into an object with one command, by its class."""
 
 
-def _run_import(arguments: argparse.Namespace) -> Status:
+def _run_import(arguments: argparse.Namespace) -> ExitStatus:
     need("msgspec")
     data = _read(arguments.file)
     found: dict[str, str] = {}
@@ -311,16 +313,18 @@ def _run_import(arguments: argparse.Namespace) -> Status:
             if found.setdefault(line.object, line.kind) != line.kind:
                 raise LineError(line.number, f"{line.object!r} is a {line.kind}, and was a {found[line.object]} before")
     except LineError as error:
-        raise CommandError(f"{error}; nothing was imported", Status.USAGE) from error
+        raise CommandError(f"{error}; nothing was imported", ExitStatus.USAGE) from error
     names = ", ".join(map(repr, found)) or "no object"
     if arguments.group is not None and lines:
         if len(found) > 1:
-            raise CommandError(f"a group has one object, and the file has {names}; nothing was imported", Status.USAGE)
+            raise CommandError(
+                f"a group has one object, and the file has {names}; nothing was imported", ExitStatus.USAGE
+            )
         names = "/".join(arguments.group)
     if lines:
         asyncio.run(_put(arguments, lines, found))
     sys.stdout.write(f"{len(lines)} line{'s' if len(lines) != 1 else ''} imported, into {names}\n")
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _read(file: str) -> bytes:
@@ -330,7 +334,7 @@ def _read(file: str) -> bytes:
         with open(file, "rb") as opened:
             return opened.read()
     except OSError as error:
-        raise CommandError(f"{file} cannot be read: {error.strerror}", Status.UNREADABLE) from error
+        raise CommandError(f"{file} cannot be read: {error.strerror}", ExitStatus.UNREADABLE) from error
 
 
 async def _put(arguments: argparse.Namespace, lines: list[_Line], found: dict[str, str]) -> None:
@@ -385,7 +389,7 @@ def _together(lines: list[_Line]) -> Iterator[list[_Line]]:
         yield batch
 
 
-_IMPORT = Command(
+_IMPORT = Subcommand(
     name="import",
     summary="put exported lines into replicated objects",
     description="""\

@@ -13,7 +13,7 @@ from aioraft._admin import AdminError
 from aioraft._checks import is_utf8
 from aioraft._status import ORDERS, GroupInfo, GroupRow, group_info_from_core
 
-from ._command import Command, Status, columns, count, of_bytes, printable
+from ._command import ExitStatus, Subcommand, columns, count, of_bytes, printable
 from ._nodes import add_node_arguments, ask, connecting
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class _Answer(NamedTuple):
     """Why it did not answer."""
 
 
-def _run(arguments: argparse.Namespace) -> Status:
+def _run(arguments: argparse.Namespace) -> ExitStatus:
     def look(client: _core.AdminClient, timeout: float) -> tuple[_Answer, Members]:
         rows = client.groups(arguments.kind, arguments.name, timeout)
         return _Answer(cast("int", client.status(timeout)["id"]), rows), cast("Members", client.members(timeout))
@@ -90,7 +90,7 @@ def _run(arguments: argparse.Namespace) -> Status:
         lines += [f"and {len(groups) - len(shown)} more"] if len(shown) < len(groups) else []
         lines += [printable(trouble) for trouble in troubles]
     sys.stdout.write("".join(f"{line}\n" for line in lines))
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _ask_others(
@@ -140,7 +140,7 @@ def _table(groups: Sequence[GroupInfo]) -> Iterator[tuple[object, ...]]:
         yield (it.kind, it.name, leader, members, size, rate, *((state,) if has_failures else ()))
 
 
-_GROUPS = Command(
+_GROUPS = Subcommand(
     name="groups",
     summary="list the groups of a cluster, with their leaders, sizes and rates",
     description="""\

@@ -14,7 +14,7 @@ from typing import Final, Literal, TypedDict, cast
 from aioraft import _core
 from aioraft._errors import RaftError
 
-from ._command import Command, CommandError, Status, columns, near, of_bytes, sections
+from ._command import CommandError, ExitStatus, Subcommand, columns, near, of_bytes, sections
 from ._groups import add_group_argument
 
 __all__ = ["COMMANDS", "Report"]
@@ -28,19 +28,19 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     add_group_argument(parser)
 
 
-def _run(arguments: argparse.Namespace) -> Status:
+def _run(arguments: argparse.Namespace) -> ExitStatus:
     try:
         report = cast("Report", _core.inspect(arguments.data_dir, arguments.group))
     except RaftError as error:
-        raise CommandError(str(error), Status.UNREADABLE) from error
+        raise CommandError(str(error), ExitStatus.UNREADABLE) from error
     if arguments.group is not None and report["group"] is None:
-        raise CommandError(_unknown("/".join(arguments.group), report), Status.REFUSED)
+        raise CommandError(_unknown("/".join(arguments.group), report), ExitStatus.REFUSED)
     text = json.dumps(report, indent=2) + "\n" if arguments.json else sections(_parts(report))
     sys.stdout.write(text)
-    return Status.UNWELL if report["damage"] else Status.OK
+    return ExitStatus.UNWELL if report["damage"] else ExitStatus.OK
 
 
-_INSPECT = Command(
+_INSPECT = Subcommand(
     name="inspect",
     summary="show what a data directory holds; changes nothing",
     description="""\
@@ -73,17 +73,17 @@ def _unknown(wanted: str, report: Report) -> str:
     return f"{place} has no group {wanted!r}{damaged}{hint}"
 
 
-def _name(group: Group) -> str:
+def _name(group: StoredGroup) -> str:
     return f"number {group['id']}" if group["name"] is None else f"{group['kind']}/{group['name']}"
 
 
-def _note(group: Group) -> str:
+def _note(group: StoredGroup) -> str:
     if group["last_index"] is None:
         return "no copy here"
     return "a former copy: the group has moved to other nodes" if group["former"] else ""
 
 
-def _entries(group: Group) -> int:
+def _entries(group: StoredGroup) -> int:
     return 0 if group["last_index"] is None else group["last_index"] - (group["first_index"] or 0) + 1
 
 
@@ -91,7 +91,7 @@ _LISTED_MAX: Final = 20
 """More groups than this are only counted."""
 
 
-def _groups(groups: list[Group]) -> Iterator[tuple[object, ...]]:
+def _groups(groups: list[StoredGroup]) -> Iterator[tuple[object, ...]]:
     if len(groups) <= _LISTED_MAX:
         yield ("group", "entries", "committed", "snapshot", "")
         for it in groups:
@@ -99,7 +99,7 @@ def _groups(groups: list[Group]) -> Iterator[tuple[object, ...]]:
             yield (_name(it), _entries(it), *("-" if figure is None else figure for figure in figures), _note(it))
         return
     yield ("kind", "groups", "copies here", "entries")
-    kinds: dict[str, list[Group]] = {}
+    kinds: dict[str, list[StoredGroup]] = {}
     for it in groups:
         kinds.setdefault("not known" if it["kind"] is None else it["kind"], []).append(it)
     for kind, found in sorted(kinds.items()):
@@ -192,7 +192,7 @@ def _members(report: Report) -> Iterator[str]:
         yield f"removed {ids}"
 
 
-def _said(members: Members) -> str:
+def _said(members: StoredMembers) -> str:
     parts = (
         ("voters", members["voters"]),
         ("learners", members["learners"]),
@@ -217,7 +217,7 @@ def _snapshots(report: Report) -> Iterator[str]:
         yield f"{of_bytes(sum(of_groups))} in {len(of_groups)} file{'s' if len(of_groups) != 1 else ''} of groups"
 
 
-__all__ += ["Group", "Session", "Snapshot"]
+__all__ += ["Session", "Snapshot", "StoredGroup"]
 
 
 class Founder(TypedDict):
@@ -228,7 +228,7 @@ class Founder(TypedDict):
     """The identity of its data directory: 32 hexadecimal digits."""
 
 
-class Peer(TypedDict):
+class StoredPeer(TypedDict):
     """What the node remembers of another one, to detect that the other's data directory was rolled back or copied."""
 
     id: int
@@ -243,7 +243,7 @@ class Peer(TypedDict):
     """Its disk contains everything that was committed up to this index."""
 
 
-class Node(TypedDict):
+class StoredNode(TypedDict):
     """The node that the directory belongs to."""
 
     id: int
@@ -255,10 +255,10 @@ class Node(TypedDict):
     stage: Literal["unformed", "prepared", "formed"]
     """How far the cluster is formed, as far as the node knows."""
     founders: list[Founder]
-    peers: list[Peer]
+    peers: list[StoredPeer]
 
 
-class Group(TypedDict):
+class StoredGroup(TypedDict):
     """A group, which has a log of its own."""
 
     id: int
@@ -301,7 +301,7 @@ class Entries(TypedDict):
     """Entries of a kind that this version does not know."""
 
 
-class Log(TypedDict):
+class StoredLog(TypedDict):
     """The log of the node."""
 
     first_index: int
@@ -316,7 +316,7 @@ class Log(TypedDict):
     entries: Entries
 
 
-class Members(TypedDict):
+class StoredMembers(TypedDict):
     """The voters and learners as of an index."""
 
     index: int
@@ -330,7 +330,7 @@ class Members(TypedDict):
     """Whether the leader completes the change by itself."""
 
 
-class Member(TypedDict):
+class StoredMember(TypedDict):
     """What is known of a member besides its vote."""
 
     id: int
@@ -344,12 +344,12 @@ class Member(TypedDict):
 class Membership(TypedDict):
     """The members of the cluster."""
 
-    snapshot: Members | None
+    snapshot: StoredMembers | None
     """The voters and learners as of the snapshot that the log names."""
-    committed: Members | None
+    committed: StoredMembers | None
     """The same as of the last entry that is known here to be committed; None if a node could not continue from the
     log."""
-    members: list[Member] | None
+    members: list[StoredMember] | None
     """All members as of the same entry."""
     retired: list[tuple[int, int]] | None
     """Ranges of ids that were removed, and are never used again: the first and the last id of each."""
@@ -407,14 +407,14 @@ class Report(TypedDict):
     """Whether a running node has it open. Then the report shows some moment of the recent past."""
     damage: list[str]
     """Why a node would not continue from the directory, in the words of its errors. It would report the first one."""
-    node: Node | None
-    group: Group | None
+    node: StoredNode | None
+    group: StoredGroup | None
     """The group that `--group` names. Then `hard_state` and everything after it, except for `guard`, are this group's;
     otherwise they are those of the cluster's own log, and `snapshots` has the files of all groups."""
-    groups: list[Group]
+    groups: list[StoredGroup]
     """All groups of the cluster that the directory knows."""
     hard_state: HardState | None
-    log: Log | None
+    log: StoredLog | None
     membership: Membership
     sessions: list[Session] | None
     """The sessions as of `membership.committed`."""

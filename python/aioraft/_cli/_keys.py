@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from aioraft._config import Config
 from aioraft._errors import ApplyError, RaftError
 
-from ._command import Command, CommandError, Status, need, printable, seconds
+from ._command import CommandError, ExitStatus, Subcommand, need, printable, seconds
 from ._json_lines import from_json, to_json
 from ._nodes import add_cluster_arguments, client_addresses, connected, status_of, tls_of
 
@@ -42,12 +42,14 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     add_cluster_arguments(parser, role="client", addresses=client_addresses)
 
 
-def _run(use: Callable[[Dict[Any], argparse.Namespace], Awaitable[Status]], arguments: argparse.Namespace) -> Status:
+def _run(
+    use: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]], arguments: argparse.Namespace
+) -> ExitStatus:
     """Connect to the cluster, and call `use` with the dictionary. Raises CommandError."""
     need("msgspec")
     from aioraft.objects import Dict  # most commands do not need it
 
-    async def main() -> Status:
+    async def main() -> ExitStatus:
         tls, seconds = tls_of(arguments), arguments.timeout
         async with connected(arguments, Config(tls=tls, propose_timeout=seconds, read_timeout=seconds), seconds) as it:
             return await use(Dict[Any].on(it, arguments.object), arguments)
@@ -55,7 +57,7 @@ def _run(use: Callable[[Dict[Any], argparse.Namespace], Awaitable[Status]], argu
     try:
         return asyncio.run(main())
     except ApplyError as error:
-        raise CommandError(str(error.__cause__ or error), Status.REFUSED) from error
+        raise CommandError(str(error.__cause__ or error), ExitStatus.REFUSED) from error
     except (RaftError, TypeError) as error:
         raise CommandError(str(error), status_of(error)) from error
 
@@ -73,15 +75,15 @@ def _get_arguments(parser: argparse.ArgumentParser) -> None:
     _add_arguments(parser)
 
 
-async def _get(keys: Dict[Any], arguments: argparse.Namespace) -> Status:
+async def _get(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
     if arguments.key is None:
         await _list(keys, arguments)
-        return Status.OK
+        return ExitStatus.OK
     value = await keys.get(arguments.key, stale=arguments.stale)
     if value is None:
-        raise CommandError(f"there is no key {arguments.key!r}", Status.REFUSED)
+        raise CommandError(f"there is no key {arguments.key!r}", ExitStatus.REFUSED)
     sys.stdout.write(f"{_written(value, as_json=arguments.json)}\n")
-    return Status.OK
+    return ExitStatus.OK
 
 
 async def _list(keys: Dict[Any], arguments: argparse.Namespace) -> None:
@@ -104,21 +106,23 @@ def _put_arguments(parser: argparse.ArgumentParser) -> None:
     _add_arguments(parser)
 
 
-async def _put(keys: Dict[Any], arguments: argparse.Namespace) -> Status:
+async def _put(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
     text = sys.stdin.read() if arguments.value == "-" else arguments.value
     try:
         value = from_json(json.loads(text), typed=True) if arguments.json else text
     except json.JSONDecodeError as error:
-        raise CommandError(f"VALUE is no JSON: {error}", Status.USAGE) from error
+        raise CommandError(f"VALUE is no JSON: {error}", ExitStatus.USAGE) from error
     except (ValueError, RecursionError) as error:
-        raise CommandError(f"VALUE cannot be read: {error}", Status.USAGE) from error
+        raise CommandError(f"VALUE cannot be read: {error}", ExitStatus.USAGE) from error
     if value is None:
-        raise CommandError("VALUE is null, which `aioraft get` cannot tell from a key that is not there", Status.USAGE)
+        raise CommandError(
+            "VALUE is null, which `aioraft get` cannot tell from a key that is not there", ExitStatus.USAGE
+        )
     if not arguments.absent:
         await keys.put(arguments.key, value, arguments.ttl)
     elif not await keys.compare_and_set(arguments.key, None, value, arguments.ttl):
-        raise CommandError(f"there is a key {arguments.key!r} already, and it stays as it is", Status.REFUSED)
-    return Status.OK
+        raise CommandError(f"there is a key {arguments.key!r} already, and it stays as it is", ExitStatus.REFUSED)
+    return ExitStatus.OK
 
 
 # delete
@@ -129,10 +133,10 @@ def _delete_arguments(parser: argparse.ArgumentParser) -> None:
     _add_arguments(parser)
 
 
-async def _delete(keys: Dict[Any], arguments: argparse.Namespace) -> Status:
+async def _delete(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
     if not await keys.delete(arguments.key):
-        raise CommandError(f"there is no key {arguments.key!r}", Status.REFUSED)
-    return Status.OK
+        raise CommandError(f"there is no key {arguments.key!r}", ExitStatus.REFUSED)
+    return ExitStatus.OK
 
 
 # watch
@@ -144,11 +148,11 @@ def _watch_arguments(parser: argparse.ArgumentParser) -> None:
     _add_arguments(parser)
 
 
-async def _watch(keys: Dict[Any], arguments: argparse.Namespace) -> Status:
+async def _watch(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
     async for update in keys.watch(arguments.prefix):
         sys.stdout.write(_as_object(update) if arguments.json else _as_lines(update))
         sys.stdout.flush()
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _as_object(update: Update[Any]) -> str:
@@ -173,9 +177,9 @@ def _command(
     summary: str,
     description: str,
     add_arguments: Callable[[argparse.ArgumentParser], None],
-    use: Callable[[Dict[Any], argparse.Namespace], Awaitable[Status]],
-) -> Command:
-    return Command(
+    use: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]],
+) -> Subcommand:
+    return Subcommand(
         name=name,
         summary=summary,
         description=description,

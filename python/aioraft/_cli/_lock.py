@@ -17,7 +17,7 @@ from aioraft._errors import LockLostError, LockTimeoutError, RaftError
 from aioraft.coordination._holders import DEFAULT_TTL, check_name, check_note, check_ttl, default_note
 from aioraft.coordination._lock import Lock
 
-from ._command import Command, CommandError, Status, need, seconds
+from ._command import CommandError, ExitStatus, Subcommand, need, seconds
 from ._nodes import add_cluster_arguments, checked, client_addresses, connected, tls_of
 
 __all__ = ["COMMANDS"]
@@ -88,11 +88,13 @@ async def _hold(kind: str, arguments: argparse.Namespace, config: Config, under:
     try:
         return working.result()
     except LockTimeoutError as error:
-        raise CommandError(str(error), Status.LATE) from error
+        raise CommandError(str(error), ExitStatus.LATE) from error
     except LockLostError as error:
-        raise CommandError(f"{kind} {arguments.name!r} was lost, so the command was ended", Status.UNKNOWN) from error
+        raise CommandError(
+            f"{kind} {arguments.name!r} was lost, so the command was ended", ExitStatus.UNKNOWN
+        ) from error
     except RaftError as error:
-        raise CommandError(str(error), Status.REFUSED) from error
+        raise CommandError(str(error), ExitStatus.REFUSED) from error
 
 
 @contextlib.contextmanager
@@ -150,8 +152,8 @@ the fencing token, which grows from one holder to the next: let the system that 
 """
 
 
-def _command(name: str, kind: str, summary: str, description: str) -> Command:
-    return Command(
+def _command(name: str, kind: str, summary: str, description: str) -> Subcommand:
+    return Subcommand(
         name=name,
         summary=summary,
         description=description + _ENDING,
@@ -202,7 +204,7 @@ class Under:
         if self._has_group:  # both processes do it, since either may be first
             with contextlib.suppress(PermissionError):
                 os.setpgid(self._pid, self._pid)
-        self._guard = Guard(self._pid, not_kept=self._writing) if needs_guard else None
+        self._guard = OrphanGuard(self._pid, not_kept=self._writing) if needs_guard else None
         self._ended = watch(self._pid)
         self.has_begun = False
         """Whether `begin` was called."""
@@ -294,12 +296,12 @@ def _become(command: list[str], reading: int, *, has_group: bool) -> NoReturn:
 # How a process learns of the end of another one, on Linux and on macOS
 
 needs_guard = sys.platform != "linux"
-"""Whether a `Guard` is needed, because `end_with_parent` does nothing here."""
+"""Whether a `OrphanGuard` is needed, because `end_with_parent` does nothing here."""
 
 _PR_SET_PDEATHSIG = 1
 
 
-class Watch(Protocol):
+class ExitWatch(Protocol):
     """Lets an event loop wait for the end of a process."""
 
     def fileno(self) -> int:
@@ -313,7 +315,7 @@ class Watch(Protocol):
 if sys.platform == "darwin":
     import select
 
-    def watch(child: int) -> Watch:
+    def watch(child: int) -> ExitWatch:
         """Watch a child of this process."""
         queue = select.kqueue()
         end = select.kevent(child, select.KQ_FILTER_PROC, select.KQ_EV_ADD, select.KQ_NOTE_EXIT)
@@ -321,7 +323,7 @@ if sys.platform == "darwin":
         return queue
 else:
 
-    def watch(child: int) -> Watch:
+    def watch(child: int) -> ExitWatch:
         """Watch a child of this process."""
         return open(os.pidfd_open(child), "rb", buffering=0)
 
@@ -334,7 +336,7 @@ def end_with_parent() -> None:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
-class Guard:
+class OrphanGuard:
     """A process that sends SIGTERM to the process `guarded` if this one ends without having called `close`.
 
     Create it while this process has one thread only.

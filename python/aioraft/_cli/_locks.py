@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypedDict, cast
 from aioraft._admin import AdminError
 from aioraft.coordination._holders import LockHolder, from_core
 
-from ._command import Command, CommandError, Status, columns, printable
+from ._command import CommandError, ExitStatus, Subcommand, columns, printable
 from ._groups import add_group_argument
 from ._nodes import add_node_arguments, ask, connecting
 
@@ -46,7 +46,7 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _show_locks(arguments: argparse.Namespace) -> Status:
+def _show_locks(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.release is not None:
         return _release(arguments)
     held, is_cut = holders(arguments, "")
@@ -56,7 +56,7 @@ def _show_locks(arguments: argparse.Namespace) -> Status:
         lines = columns(_table_of_locks(held)) if held else ["no lock is held"]
         lines += ["and more, which have no room here"] if is_cut else []
     sys.stdout.write("".join(f"{line}\n" for line in lines))
-    return Status.OK
+    return ExitStatus.OK
 
 
 def holders(arguments: argparse.Namespace, name: str) -> tuple[list[LockHolder], bool]:
@@ -66,15 +66,15 @@ def holders(arguments: argparse.Namespace, name: str) -> tuple[list[LockHolder],
     return [from_core(row) for row in rows], is_cut
 
 
-def _release(arguments: argparse.Namespace) -> Status:
+def _release(arguments: argparse.Namespace) -> ExitStatus:
     what, name = f"{arguments.kind} {arguments.release!r}", f"{arguments.kind}:{arguments.release}"
     held, _ = holders(arguments, name)
     found = [it for it in held if arguments.token in (None, it.token)]
     if not found:
-        raise CommandError(f"{what}: no node or client holds it", Status.REFUSED)
+        raise CommandError(f"{what}: no node or client holds it", ExitStatus.REFUSED)
     if len(found) > 1 and arguments.token is None:
         each = "; ".join(f"--token {it.token} for {it}" for it in found)
-        raise CommandError(f"{what} has {len(found)} holders: say which one loses it, {each}", Status.REFUSED)
+        raise CommandError(f"{what} has {len(found)} holders: say which one loses it, {each}", ExitStatus.REFUSED)
     holder = found[0]  # holders that got it at the same time have the same token
     ask(
         arguments,
@@ -83,7 +83,7 @@ def _release(arguments: argparse.Namespace) -> Status:
     )
     released = json.dumps({"released": dataclasses.asdict(holder)}, indent=2)
     sys.stdout.write(f"{released if arguments.json else f'{what} is released; it was held by {holder}'}\n")
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _table_of_locks(held: list[LockHolder]) -> Iterator[tuple[object, ...]]:
@@ -93,7 +93,7 @@ def _table_of_locks(held: list[LockHolder]) -> Iterator[tuple[object, ...]]:
         yield (it.kind, it.name, it.who, since, it.waiting, it.token, it.note)
 
 
-_LOCKS = Command(
+_LOCKS = Subcommand(
     name="locks",
     summary="show who holds which lock in a running cluster, or release one",
     description="""\
@@ -128,7 +128,7 @@ class ListedClient(TypedDict):
     """How long ago a node last reported this client, by the cluster's time; None from a node of an older version."""
 
 
-class _Found(NamedTuple):
+class _FoundClients(NamedTuple):
     """The clients that one node knows."""
 
     node: int
@@ -138,7 +138,7 @@ class _Found(NamedTuple):
     """Why the node did not answer."""
 
 
-def _show_clients(arguments: argparse.Namespace) -> Status:
+def _show_clients(arguments: argparse.Namespace) -> ExitStatus:
     first, members, (rows, is_cut) = ask(arguments, _look, changes=False)
     others = [it for it in members["members"] if it["connected"] and it["id"] != first.node]
     found = [first, *_ask_others(others, connecting(arguments), arguments.timeout)]
@@ -152,38 +152,38 @@ def _show_clients(arguments: argparse.Namespace) -> Status:
         lines += ["and perhaps more, which have no room here"] if is_cut else []
         lines += [printable(trouble) for trouble in troubles]
     sys.stdout.write("".join(f"{line}\n" for line in lines))
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _look(
     client: _core.AdminClient, timeout: float
-) -> tuple[_Found, Members, tuple[list[tuple[str, int, int, int | None, int, str]], bool]]:
+) -> tuple[_FoundClients, Members, tuple[list[tuple[str, int, int, int | None, int, str]], bool]]:
     number = cast("int", client.status(timeout)["id"])
     held = client.locks(HOLDERS, "", timeout)
     return _clients_of(number, client, timeout), cast("Members", client.members(timeout)), held
 
 
-def _clients_of(number: int, client: _core.AdminClient, timeout: float) -> _Found:
+def _clients_of(number: int, client: _core.AdminClient, timeout: float) -> _FoundClients:
     try:
-        return _Found(number, *client.clients(timeout))
+        return _FoundClients(number, *client.clients(timeout))
     except AdminError as error:
-        return _Found(number, [], is_cut=False, trouble=str(error))
+        return _FoundClients(number, [], is_cut=False, trouble=str(error))
 
 
 def _ask_others(
     members: Sequence[Member], connect: Callable[[str], _core.AdminClient], timeout: float
-) -> Iterator[_Found]:
+) -> Iterator[_FoundClients]:
     """Ask all nodes at once, so that the timeouts of those that do not answer do not add up."""
     from concurrent.futures import ThreadPoolExecutor  # most commands do not need it
 
-    def ask_one(member: Member) -> _Found:
+    def ask_one(member: Member) -> _FoundClients:
         return _clients_of(member["id"], connect(member["address"]), timeout)
 
     with ThreadPoolExecutor(max(1, len(members))) as threads:
         yield from threads.map(ask_one, members)
 
 
-def _put_together(found: Sequence[_Found], held: Sequence[LockHolder]) -> list[ListedClient]:
+def _put_together(found: Sequence[_FoundClients], held: Sequence[LockHolder]) -> list[ListedClient]:
     clients: dict[int, ListedClient] = {}
     for one in found:
         for number, silent_ns, connection in one.clients:
@@ -225,7 +225,7 @@ def _ago(seconds: float | None) -> str:
     return "-" if seconds is None else f"{seconds:.0f} s"
 
 
-_CLIENTS = Command(
+_CLIENTS = Subcommand(
     name="clients",
     summary="show the clients of a cluster, and what they hold",
     description="""\

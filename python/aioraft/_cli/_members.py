@@ -11,25 +11,25 @@ from typing import TYPE_CHECKING, TypeAlias, TypedDict, cast
 from aioraft._admin import AdminError
 from aioraft._status import failures_tolerated
 
-from ._command import Command, CommandError, Status, columns, of_bytes, sections
+from ._command import CommandError, ExitStatus, Subcommand, columns, of_bytes, sections
 from ._groups import add_group_argument
 from ._nodes import add_node_arguments, ask, ids_of, member, node_address, node_id, status_of_admin
 
 if TYPE_CHECKING:
     from aioraft import _core
 
-__all__ = ["COMMANDS", "GroupCounts", "Member", "Members", "NodeStatus", "Peer", "StatusAnswer", "role_of"]
+__all__ = ["COMMANDS", "CountedGroups", "Member", "Members", "NodeStatus", "Peer", "StatusAnswer", "role_of"]
 
 
 def _arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=5)
 
 
-def _show_status(arguments: argparse.Namespace) -> Status:
+def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     figures = ask(arguments, _look, changes=False)
     text = json.dumps(figures, indent=2) + "\n" if arguments.json else sections(_parts(figures))
     sys.stdout.write(text)
-    return Status.UNWELL if figures["leader"] is None else Status.OK
+    return ExitStatus.UNWELL if figures["leader"] is None else ExitStatus.OK
 
 
 def _look(client: _core.AdminClient, timeout: float) -> StatusAnswer:
@@ -44,7 +44,7 @@ def _look(client: _core.AdminClient, timeout: float) -> StatusAnswer:
     }
 
 
-_STATUS = Command(
+_STATUS = Subcommand(
     name="status",
     summary="show how a running node is",
     description="""\
@@ -90,7 +90,7 @@ def _voters(figures: StatusAnswer) -> str:
     return f"{connected} of {voters} are connected; failures tolerated: {spare}"
 
 
-def _groups(counts: GroupCounts) -> str:
+def _groups(counts: CountedGroups) -> str:
     text = f"{counts['known']}; this node leads {counts['led']}"
     if counts["leaderless"]:
         text += f"; {counts['leaderless']} without a leader"
@@ -129,14 +129,14 @@ def _ms(nanoseconds: int) -> str:
     return f"{nanoseconds / 1e6:.1f} ms"
 
 
-def _show_members(arguments: argparse.Namespace) -> Status:
+def _show_members(arguments: argparse.Namespace) -> ExitStatus:
     found = cast("Members", ask(arguments, lambda client, timeout: client.members(timeout), changes=False))
     lines = [json.dumps(found, indent=2)] if arguments.json else columns(_table(found))
     sys.stdout.write("".join(f"{line}\n" for line in lines))
-    return Status.OK
+    return ExitStatus.OK
 
 
-_MEMBERS = Command(
+_MEMBERS = Subcommand(
     name="members",
     summary="show who belongs to a running cluster",
     description="""\
@@ -174,7 +174,7 @@ class Peer(TypedDict):
     state: str | None
 
 
-class GroupCounts(TypedDict):
+class CountedGroups(TypedDict):
     """How many groups there are: fields of `aioraft.GroupCounts`."""
 
     known: int
@@ -215,7 +215,7 @@ class NodeStatus(TypedDict):
     fsync_last_ns: int
     fsync_max_ns: int
     log_bytes: int
-    groups: GroupCounts | None
+    groups: CountedGroups | None
     """None from a node of an older version."""
     peers: list[Peer]
 
@@ -276,13 +276,13 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=30)
 
 
-def _add(arguments: argparse.Namespace) -> Status:
+def _add(arguments: argparse.Namespace) -> ExitStatus:
     earlier = _earlier(arguments)
     number = arguments.id if earlier is None else earlier["id"]
     (added,) = _change(arguments, [("add", number, arguments.address, dict(arguments.metadata))])
     if not arguments.json:
         sys.stdout.write(f"node {added} {_state(arguments.address, added, earlier)}\n")
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _state(address: str, number: int, earlier: Member | None) -> str:
@@ -304,7 +304,7 @@ def _earlier(arguments: argparse.Namespace) -> Member | None:
             raise CommandError(
                 f"node {it['id']} is a member already, reached at {it['address']}: leave out --id to have the cluster "
                 "choose another one",
-                Status.REFUSED,
+                ExitStatus.REFUSED,
             )
     for it in found["members"]:
         if it["address"] == arguments.address:
@@ -314,7 +314,8 @@ def _earlier(arguments: argparse.Namespace) -> Member | None:
             # A new node may take the address of one that is gone.
             if it["connected"]:
                 raise CommandError(
-                    f"node {it['id']} runs at {it['address']}: give the new one an address of its own", Status.REFUSED
+                    f"node {it['id']} runs at {it['address']}: give the new one an address of its own",
+                    ExitStatus.REFUSED,
                 )
     return None
 
@@ -327,24 +328,24 @@ def _ids_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=30)
 
 
-def _promote(arguments: argparse.Namespace) -> Status:
+def _promote(arguments: argparse.Namespace) -> ExitStatus:
     return _each(arguments, "promote", "votes now")
 
 
-def _demote(arguments: argparse.Namespace) -> Status:
+def _demote(arguments: argparse.Namespace) -> ExitStatus:
     return _each(arguments, "demote", "is a learner now, and does not vote")
 
 
-def _remove(arguments: argparse.Namespace) -> Status:
+def _remove(arguments: argparse.Namespace) -> ExitStatus:
     return _each(arguments, "remove", "is no member any more, and its id is never used again")
 
 
-def _each(arguments: argparse.Namespace, action: str, done: str) -> Status:
+def _each(arguments: argparse.Namespace, action: str, done: str) -> ExitStatus:
     wanted = ids_of(arguments, arguments.ids)
     ids = _change(arguments, [(action, number, "", {}) for number in wanted], force=arguments.force)
     if not arguments.json:
         sys.stdout.write("".join(f"node {number} {done}\n" for number in ids))
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _change(arguments: argparse.Namespace, changes: list[_Change], *, force: bool = False) -> list[int]:
@@ -372,14 +373,14 @@ def _transfer_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=10)
 
 
-def _transfer(arguments: argparse.Namespace) -> Status:
+def _transfer(arguments: argparse.Namespace) -> ExitStatus:
     to = None if arguments.to is None else ids_of(arguments, [arguments.to])[0]
     leader = ask(arguments, lambda client, timeout: client.transfer_leader(to, timeout, arguments.group), changes=True)
     if to is not None and leader != to:
-        raise CommandError(f"node {leader} leads, not node {to}: another hand-over came first", Status.REFUSED)
+        raise CommandError(f"node {leader} leads, not node {to}: another hand-over came first", ExitStatus.REFUSED)
     what = "" if arguments.group is None else " group {1!r} of {0!r}".format(*arguments.group)
     sys.stdout.write(json.dumps({"leader": leader}) + "\n" if arguments.json else f"node {leader} leads{what}\n")
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _snapshot_arguments(parser: argparse.ArgumentParser) -> None:
@@ -387,7 +388,7 @@ def _snapshot_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=60)
 
 
-def _take_snapshot(arguments: argparse.Namespace) -> Status:
+def _take_snapshot(arguments: argparse.Namespace) -> ExitStatus:
     def take(client: _core.AdminClient, timeout: float) -> tuple[int, int, list[tuple[str, AdminError]]]:
         index = client.snapshot(timeout, arguments.group)
         groups = [] if arguments.group else _copies_on(client, timeout)
@@ -404,7 +405,7 @@ def _take_snapshot(arguments: argparse.Namespace) -> Status:
     if arguments.json:
         text = json.dumps({"index": index} | ({"groups": groups} if groups else {}))
     sys.stdout.write(f"{text}\n")
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _copies_on(client: _core.AdminClient, timeout: float) -> list[tuple[str, str]]:
@@ -440,7 +441,7 @@ _SNAPSHOTS_AT_ONCE = 16
 COMMANDS = (
     _STATUS,
     _MEMBERS,
-    Command(
+    Subcommand(
         name="add",
         summary="let a new node join a running cluster",
         description="""\
@@ -450,7 +451,7 @@ id, its address, and the members that are there already. Ids of removed nodes ar
         add_arguments=_add_arguments,
         run=_add,
     ),
-    Command(
+    Subcommand(
         name="promote",
         summary="give learners a vote",
         description="""\
@@ -459,7 +460,7 @@ Gives learners a vote when they have caught up. Those that have not caught up in
         add_arguments=_ids_arguments,
         run=_promote,
     ),
-    Command(
+    Subcommand(
         name="demote",
         summary="take the vote of members",
         description="""\
@@ -468,7 +469,7 @@ Makes voters learners: they follow the log and do not vote. A leader first trans
         add_arguments=_ids_arguments,
         run=_demote,
     ),
-    Command(
+    Subcommand(
         name="remove",
         summary="remove members from a running cluster for good",
         description="""\
@@ -479,7 +480,7 @@ majority of the voters is refused, because nothing could be changed after it.
         add_arguments=_ids_arguments,
         run=_remove,
     ),
-    Command(
+    Subcommand(
         name="transfer",
         summary="transfer leadership to another node",
         description="""\
@@ -491,7 +492,7 @@ The nodes spread the leaders of groups by themselves: with --group, another node
         add_arguments=_transfer_arguments,
         run=_transfer,
     ),
-    Command(
+    Subcommand(
         name="snapshot",
         summary="have a node take a snapshot",
         description="""\

@@ -14,7 +14,7 @@ from aioraft._admin import AdminError
 from aioraft._checks import check_cluster, check_id, parse_address
 from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError
 
-from ._command import CommandError, Status, seconds
+from ._command import CommandError, ExitStatus, seconds
 
 if TYPE_CHECKING:
     from aioraft._client import Client
@@ -45,16 +45,16 @@ _HOPS = 3
 """How often a command follows a node's answer that another node leads."""
 
 _STATUSES = {
-    "unreachable": Status.UNREACHABLE,
-    "turned-away": Status.UNREACHABLE,
-    "lost": Status.UNKNOWN,
-    "unknown": Status.UNKNOWN,
-    "refused": Status.REFUSED,
-    "not-leader": Status.REFUSED,
-    "timed-out": Status.LATE,
-    "closed": Status.REFUSED,
-    "unsupported": Status.REFUSED,
-    "forming": Status.REFUSED,
+    "unreachable": ExitStatus.UNREACHABLE,
+    "turned-away": ExitStatus.UNREACHABLE,
+    "lost": ExitStatus.UNKNOWN,
+    "unknown": ExitStatus.UNKNOWN,
+    "refused": ExitStatus.REFUSED,
+    "not-leader": ExitStatus.REFUSED,
+    "timed-out": ExitStatus.LATE,
+    "closed": ExitStatus.REFUSED,
+    "unsupported": ExitStatus.REFUSED,
+    "forming": ExitStatus.REFUSED,
 }
 
 
@@ -134,19 +134,19 @@ def ask(arguments: argparse.Namespace, call: Callable[[_core.AdminClient, float]
                 raise CommandError(str(error), status_of_admin(error)) from error
             # This message is from the node, and does not contain its address.
             failures.append(f"{address}: {error}" if error.kind == "turned-away" else str(error))
-    raise CommandError("; ".join(failures), Status.UNREACHABLE)
+    raise CommandError("; ".join(failures), ExitStatus.UNREACHABLE)
 
 
-def status_of_admin(error: AdminError) -> Status:
+def status_of_admin(error: AdminError) -> ExitStatus:
     """Return the exit status for an error of an operator's request."""
     return _STATUSES[error.kind]
 
 
-def status_of(error: Exception) -> Status:
+def status_of(error: Exception) -> ExitStatus:
     """Return the exit status for an error of a client's call."""
     if isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
-        return Status.UNKNOWN
-    return Status.LATE if isinstance(error, TimeoutError) else Status.REFUSED
+        return ExitStatus.UNKNOWN
+    return ExitStatus.LATE if isinstance(error, TimeoutError) else ExitStatus.REFUSED
 
 
 def connecting(arguments: argparse.Namespace) -> Callable[[str], _core.AdminClient]:
@@ -172,7 +172,7 @@ def _follow(
                 hops += 1
             elif reason is not None and error.kind in ("unreachable", "turned-away"):
                 raise CommandError(
-                    f"{reason}; that failed, so ask from its machine: {error}", Status.UNREACHABLE
+                    f"{reason}; that failed, so ask from its machine: {error}", ExitStatus.UNREACHABLE
                 ) from error
             else:
                 raise
@@ -186,16 +186,16 @@ def tls_of(arguments: argparse.Namespace) -> TLS | None:
     from aioraft._config import TLS  # it loads asyncio
 
     if missing:
-        raise CommandError(f"{missing[0]} is missing: TLS takes all of {', '.join(files)}", Status.USAGE)
+        raise CommandError(f"{missing[0]} is missing: TLS takes all of {', '.join(files)}", ExitStatus.USAGE)
     try:
         tls = TLS(cert=arguments.tls_cert, key=arguments.tls_key, ca=arguments.tls_ca)
     except ConfigError as error:
-        raise CommandError(str(error), Status.USAGE) from error
+        raise CommandError(str(error), ExitStatus.USAGE) from error
     for option, file in files.items():
         try:
             open(file, "rb").close()
         except OSError as error:
-            raise CommandError(f"{option} {file} cannot be read: {error.strerror}", Status.USAGE) from error
+            raise CommandError(f"{option} {file} cannot be read: {error.strerror}", ExitStatus.USAGE) from error
     return tls
 
 
@@ -230,10 +230,10 @@ def ids_of(arguments: argparse.Namespace, named: Iterable[int | str]) -> list[in
         of_it = [it] if isinstance(it, int) else by_name.get(it, [])
         if not of_it:
             names = f"their names are {', '.join(by_name)}" if by_name else "none of them has a name"
-            raise CommandError(f"{it!r} is no member's id or name: {names}", Status.REFUSED)
+            raise CommandError(f"{it!r} is no member's id or name: {names}", ExitStatus.REFUSED)
         if len(of_it) > 1:
             raise CommandError(
-                f"nodes {' and '.join(map(str, of_it))} have the name {it!r}: give an id", Status.REFUSED
+                f"nodes {' and '.join(map(str, of_it))} have the name {it!r}: give an id", ExitStatus.REFUSED
             )
         ids += of_it
     return list(dict.fromkeys(ids))
@@ -275,10 +275,10 @@ async def connected(arguments: argparse.Namespace, config: Config, seconds: floa
             await client.start()
     except TimeoutError as error:
         raise CommandError(
-            f"no node has answered for {seconds:g} s, or there is no leader", Status.UNREACHABLE
+            f"no node has answered for {seconds:g} s, or there is no leader", ExitStatus.UNREACHABLE
         ) from error
     except (ConfigError, NodeClosedError) as error:
-        raise CommandError(str(error), Status.UNREACHABLE) from error
+        raise CommandError(str(error), ExitStatus.UNREACHABLE) from error
     try:
         yield client
     finally:

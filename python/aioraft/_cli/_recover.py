@@ -13,7 +13,7 @@ from aioraft import _core
 from aioraft._checks import check_cluster
 from aioraft._errors import ConfigError, RaftError
 
-from ._command import Command, CommandError, Status, of_bytes, printable
+from ._command import CommandError, ExitStatus, Subcommand, of_bytes, printable
 from ._nodes import add_node_arguments, ask, checked, node_id
 
 if TYPE_CHECKING:
@@ -82,25 +82,27 @@ def _recover_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print one JSON object; needs --yes")
 
 
-def _run_recover(arguments: argparse.Namespace) -> Status:
+def _run_recover(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.json and not arguments.yes:
-        raise CommandError("--json asks no questions: add --yes to have it done", Status.USAGE)
+        raise CommandError("--json asks no questions: add --yes to have it done", ExitStatus.USAGE)
     foreseen = _recover(arguments.data_dir, foresee=True)
     if not arguments.yes:
         sys.stdout.write(_warning(foreseen))
         sys.stdout.flush()
         if not _is_confirmed(foreseen["cluster"]):
-            raise CommandError("it was not confirmed, and nothing was changed", Status.REFUSED)
+            raise CommandError("it was not confirmed, and nothing was changed", ExitStatus.REFUSED)
     done = _recover(arguments.data_dir, foresee=False, copies=arguments.copy)
     sys.stdout.write(json.dumps(done, indent=2) + "\n" if arguments.json else _report_recovered(done))
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _recover(data_dir: str, *, foresee: bool, copies: str | None = None) -> Recovery:
     try:
         return cast("Recovery", _core.recover(data_dir, foresee=foresee, copies=copies))
     except RaftError as error:
-        raise CommandError(_reason(data_dir, error), Status.UNREADABLE if foresee else Status.REFUSED) from error
+        raise CommandError(
+            _reason(data_dir, error), ExitStatus.UNREADABLE if foresee else ExitStatus.REFUSED
+        ) from error
 
 
 def _reason(data_dir: str, error: RaftError) -> str:
@@ -188,16 +190,16 @@ def _add_backup_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _back_up(arguments: argparse.Namespace) -> Status:
+def _back_up(arguments: argparse.Namespace) -> ExitStatus:
     file, stale = arguments.file, arguments.stale
     try:
         index, size, checksum, groups, lacking = ask(
             arguments, lambda client, timeout: client.backup(file, stale, True, timeout), changes=False
         )
     except OSError as error:
-        raise CommandError(str(error), Status.UNREADABLE) from error
+        raise CommandError(str(error), ExitStatus.UNREADABLE) from error
     except CommandError as error:
-        if error.status == Status.LATE:
+        if error.status == ExitStatus.LATE:
             advice = "a large state needs a longer --timeout"
             advice += "" if stale else ", and without a majority --stale takes what the node has"
             raise CommandError(f"{error}; {advice}", error.status) from error
@@ -218,7 +220,7 @@ def _back_up(arguments: argparse.Namespace) -> Status:
         if lacking:
             text += f"\nit lacks these groups, which no node could save: {_listed(lacking)}"
     sys.stdout.write(f"{text}\n")
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _add_restore_arguments(parser: argparse.ArgumentParser) -> None:
@@ -237,16 +239,16 @@ def _add_restore_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print one JSON object")
 
 
-def _restore(arguments: argparse.Namespace) -> Status:
+def _restore(arguments: argparse.Namespace) -> ExitStatus:
     try:
         restored = _core.restore(arguments.file, arguments.data_dir, id=arguments.id, cluster=arguments.cluster)
     except ConfigError as error:
-        raise CommandError(str(error), Status.REFUSED) from error
+        raise CommandError(str(error), ExitStatus.REFUSED) from error
     except RaftError as error:
-        raise CommandError(str(error), Status.UNREADABLE) from error
+        raise CommandError(str(error), ExitStatus.UNREADABLE) from error
     done = cast("Restored", restored)
     sys.stdout.write(json.dumps(done) + "\n" if arguments.json else _report_restored(done))
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _report_restored(done: Restored) -> str:
@@ -261,7 +263,7 @@ start the node, and then new members: `aioraft add`, `aioraft promote`
 
 
 COMMANDS = (
-    Command(
+    Subcommand(
         name="recover",
         summary="continue with one node when the quorum is lost for good",
         description="""\
@@ -273,7 +275,7 @@ While a majority can be started again, start it instead: nothing is lost then.
         add_arguments=_recover_arguments,
         run=_run_recover,
     ),
-    Command(
+    Subcommand(
         name="backup",
         summary="write the whole state of a cluster to a file",
         description="""\
@@ -285,7 +287,7 @@ file appears whole and durable, or not at all. Ask a follower: the leader has mo
         add_arguments=_add_backup_arguments,
         run=_back_up,
     ),
-    Command(
+    Subcommand(
         name="restore",
         summary="begin a new cluster with the state of a backup",
         description="""\

@@ -6,7 +6,7 @@ import argparse
 import os
 import sys
 
-from ._command import Command, CommandError, Status, need
+from ._command import CommandError, ExitStatus, Subcommand, need
 from ._nodes import node_id
 
 __all__ = ["COMMANDS"]
@@ -20,22 +20,24 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--example", action="store_true", help="print a file that explains what can be said, and end")
 
 
-def _run(arguments: argparse.Namespace) -> Status:
+def _run(arguments: argparse.Namespace) -> ExitStatus:
     from ._serve_settings import VARIABLE, example
 
     if arguments.example:
         sys.stdout.write(example())
-        return Status.OK
+        return ExitStatus.OK
     if arguments.config is None and arguments.id is None and not any(it.startswith(VARIABLE) for it in os.environ):
-        raise CommandError("add --id 1, and start 2 and 3 in terminals of their own; or add a --config", Status.USAGE)
+        raise CommandError(
+            "add --id 1, and start 2 and 3 in terminals of their own; or add a --config", ExitStatus.USAGE
+        )
     need("aiohttp", "msgspec")
     from ._serve_node import run  # it imports both
 
     run(arguments.config, id=arguments.id, name=arguments.name)
-    return Status.OK
+    return ExitStatus.OK
 
 
-_SERVE = Command(
+_SERVE = Subcommand(
     name="serve",
     summary="run a node with keys, counters, queues and a dashboard",
     description="""\

@@ -24,7 +24,7 @@ from aioraft._web._admin import has_token
 from aioraft.aiohttp import hand_over
 from aioraft.objects import Dict, Replicated
 
-from ._command import CommandError, Status
+from ._command import CommandError, ExitStatus
 from ._serve_routes import describe, key_routes, make_objects, object_routes, what_objects_have
 from ._serve_settings import KEYS, VARIABLE, Http, example, names_nodes, read_settings, with_names_of_the_file
 
@@ -186,7 +186,7 @@ def run(path: str | None, *, id: int | None, name: str | None) -> None:
             metadata = None if settings.http.url is None else {"http": settings.http.url}
             node = aioraft.Node[Never](**settings.node, objects=objects, metadata=metadata, config=settings.config)
     except aioraft.ConfigError as error:
-        raise CommandError(f"{source}: {with_names_of_the_file(error)}", Status.USAGE) from error
+        raise CommandError(f"{source}: {with_names_of_the_file(error)}", ExitStatus.USAGE) from error
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # a command ends when its reader has gone, but a server does not
     logging.basicConfig(level=settings.log.level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     for warning in caught:
@@ -195,9 +195,9 @@ def run(path: str | None, *, id: int | None, name: str | None) -> None:
     try:
         asyncio.run(_serve(node, app, settings.http))
     except (aioraft.RemovedError, aioraft.SupersededError) as error:
-        raise CommandError(str(error), Status.EXPELLED) from error
+        raise CommandError(str(error), ExitStatus.EXPELLED) from error
     except aioraft.RaftError as error:
-        raise CommandError(with_names_of_the_file(error), Status.STOPPED) from error
+        raise CommandError(with_names_of_the_file(error), ExitStatus.STOPPED) from error
 
 
 def _read(path: str) -> str:
@@ -207,7 +207,7 @@ def _read(path: str) -> str:
         reason = error.strerror if isinstance(error, OSError) else "it is no text in UTF-8"
         raise CommandError(
             f"{path} cannot be read: {reason}; --config takes a file such as `aioraft serve --example` prints",
-            Status.USAGE,
+            ExitStatus.USAGE,
         ) from error
 
 

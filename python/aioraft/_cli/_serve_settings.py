@@ -15,7 +15,17 @@ from aioraft._checks import is_loopback, parse_address
 from aioraft._errors import shown
 from aioraft._web._admin import origin, sendable
 
-__all__ = ["KEYS", "OBJECTS", "SECTIONS", "VARIABLE", "Http", "Log", "Settings", "example", "with_names_of_the_file"]
+__all__ = [
+    "KEYS",
+    "OBJECTS",
+    "SECTIONS",
+    "VARIABLE",
+    "Http",
+    "Log",
+    "ServeSettings",
+    "example",
+    "with_names_of_the_file",
+]
 __all__ += ["names_nodes", "read_settings"]
 
 KEYS: Final = "keys"
@@ -70,7 +80,7 @@ class Log:
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
+class ServeSettings:
     node: dict[str, Any]
     """The arguments of `aioraft.Node`, except its objects and its `Config`."""
     config: aioraft.Config
@@ -120,7 +130,7 @@ def names_nodes(environment: Mapping[str, str]) -> bool:
 
 def read_settings(
     text: str, *, id: int | None = None, name: str | None = None, environment: Mapping[str, str] | None = None
-) -> Settings:
+) -> ServeSettings:
     """Return the settings in the text of a file. The environment overrides them, and `id` and `name` override both."""
     said = _parse(text)
     for section, values in _variables(environment or {}).items():
@@ -133,7 +143,7 @@ def read_settings(
         raise aioraft.ConfigError("it does not say which node this is: add --id or --name, or one of them to [node]")
     known = {key: node.get(key) for key in ("id", "name")}
     found = {section: _fill(values, known) for section, values in said.items()}
-    return Settings(
+    return ServeSettings(
         node=_node(found["node"]),
         config=_config(found["config"], found["tls"]),
         http=_http(found["http"]),

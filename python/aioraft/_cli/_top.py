@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias, cast
 from aioraft._admin import AdminError
 from aioraft._core import AdminClient
 
-from ._command import Command, CommandError, Status, columns, need, printable
+from ._command import CommandError, ExitStatus, Subcommand, columns, need, printable
 from ._members import role_of
 from ._nodes import add_node_arguments, connecting
 
@@ -36,12 +36,12 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--once", action="store_true", help="print it once, as is done where there is no terminal")
 
 
-def _run(arguments: argparse.Namespace) -> Status:
+def _run(arguments: argparse.Namespace) -> ExitStatus:
     need("rich")
     return show(Watches(connecting(arguments), arguments.nodes, timeout_s=arguments.timeout), once=arguments.once)
 
 
-_TOP = Command(
+_TOP = Subcommand(
     name="top",
     summary="watch a cluster in the terminal",
     description="""\
@@ -66,7 +66,7 @@ _TURNED_AWAY_REST_S: Final = 30.0
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class Answer:
+class NodeAnswer:
     """An answer of a node."""
 
     at: float
@@ -81,7 +81,7 @@ class Watched:
 
     address: str
     """The address at which it is asked."""
-    answers: tuple[Answer, ...] = ()
+    answers: tuple[NodeAnswer, ...] = ()
     """Its last two answers, if it was not restarted between them. Rates are computed from both."""
     trouble: str | None = None
     """Why it did not answer the last time: one sentence."""
@@ -143,7 +143,7 @@ class Watches:
         except AdminError as error:
             return dataclasses.replace(before, trouble=str(error), is_turned_away=error.kind == "turned-away")
         earlier = tuple(answer for answer in before.answers[-1:] if answer.status["boot"] == status["boot"])
-        return Watched(before.address, (*earlier, Answer(at, status, members)))
+        return Watched(before.address, (*earlier, NodeAnswer(at, status, members)))
 
 
 Mood: TypeAlias = Literal["good", "fair", "bad"]
@@ -178,7 +178,7 @@ class Row:
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Cluster:
+class Overview:
     """The whole cluster, as far as the nodes that answer know."""
 
     name: str = ""
@@ -207,7 +207,7 @@ class History:
         self.rates: collections.deque[float] = collections.deque(maxlen=60)
         """Commits per second, one value for each refresh."""
 
-    def add(self, cluster: Cluster) -> None:
+    def add(self, cluster: Overview) -> None:
         if cluster.commits_per_s is not None:
             self.rates.append(cluster.commits_per_s)
         if cluster.leader is not None:
@@ -216,11 +216,11 @@ class History:
                 self.leaders.append((*leads, time.strftime("%H:%M:%S")))
 
 
-def overview(found: Sequence[Watched], now: float) -> Cluster:
+def overview(found: Sequence[Watched], now: float) -> Overview:
     """Combine the answers that the nodes have given until `now`."""
     alive = {node.answers[-1].status["id"]: node for node in found if _is_alive(node, now)}
     if not alive:
-        return Cluster(trouble="no node answers", rows=tuple(_silent(node, now) for node in found))
+        return Overview(trouble="no node answers", rows=tuple(_silent(node, now) for node in found))
     best = max(alive.values(), key=_authority)
     members = {it["id"]: it for it in best.answers[-1].members["members"]}
     rows = [_row(it, alive.get(number), found, best.answers[-1], now) for number, it in members.items()]
@@ -229,7 +229,7 @@ def overview(found: Sequence[Watched], now: float) -> Cluster:
     voters = {number for number, it in members.items() if it["votes"]}
     running = sum(row.runs for row in rows if row.id in voters)
     status = best.answers[-1].status
-    return Cluster(
+    return Overview(
         name=status["cluster"],
         leader=status["leader"],
         term=status["term"],
@@ -259,7 +259,7 @@ def _authority(node: Watched) -> tuple[int, bool, int]:
     return status["term"], status["role"] == "leader", status["commit"]
 
 
-def _commits_per_s(answers: Sequence[Answer]) -> float | None:
+def _commits_per_s(answers: Sequence[NodeAnswer]) -> float | None:
     if len(answers) < 2:
         return None
     earlier, later = answers
@@ -276,7 +276,7 @@ def _trouble(status: NodeStatus, running: int, voters: int) -> str | None:
     return f"there is no leader: {status['trouble'] or 'one is being elected'}"
 
 
-def _row(member: Member, node: Watched | None, found: Sequence[Watched], best: Answer, now: float) -> Row:
+def _row(member: Member, node: Watched | None, found: Sequence[Watched], best: NodeAnswer, now: float) -> Row:
     if node is None:
         return _silent_member(member, found, best, now)
     status = node.answers[-1].status
@@ -302,7 +302,7 @@ def _row(member: Member, node: Watched | None, found: Sequence[Watched], best: A
     )
 
 
-def _silent_member(member: Member, found: Sequence[Watched], best: Answer, now: float) -> Row:
+def _silent_member(member: Member, found: Sequence[Watched], best: NodeAnswer, now: float) -> Row:
     """Return the row of a member that does not answer, from what the others know of it."""
     asked = next((node for node in found if _is_of(member, node)), None)
     if not member["connected"] or (asked is not None and asked.answers):  # a suspended process stays connected
@@ -355,7 +355,7 @@ _ENDS: Final = ("q", "\x1b", "\x03", "")
 """Keys that end the program. Ctrl-C is one, so that the terminal is restored. "" is read when the terminal is gone."""
 
 
-def show(watches: Watches, *, once: bool) -> Status:
+def show(watches: Watches, *, once: bool) -> ExitStatus:
     """Show the nodes until a key is pressed, or once without a terminal. Raises CommandError if none answers at
     first.
     """
@@ -368,20 +368,20 @@ def show(watches: Watches, *, once: bool) -> Status:
     history = History()
     cluster = _look(watches, history)
     if not cluster.voters:
-        raise CommandError("; ".join(map(_why, cluster.rows)), Status.UNREACHABLE)
+        raise CommandError("; ".join(map(_why, cluster.rows)), ExitStatus.UNREACHABLE)
     if once:
         width = console.width if console.is_terminal else sys.maxsize
         console.print(screen(cluster, history, width), soft_wrap=not console.is_terminal)
-        return Status.OK if cluster.trouble is None else Status.UNWELL
+        return ExitStatus.OK if cluster.trouble is None else ExitStatus.UNWELL
     with _single_keys(), Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
             live.update(screen(cluster, history, console.width), refresh=True)
             if select.select([sys.stdin], [], [], INTERVAL_S)[0] and _read_key() in _ENDS:
-                return Status.OK
+                return ExitStatus.OK
             cluster = _look(watches, history)
 
 
-def _look(watches: Watches, history: History) -> Cluster:
+def _look(watches: Watches, history: History) -> Overview:
     cluster = overview(watches.found(), time.monotonic())
     history.add(cluster)
     return cluster
@@ -415,13 +415,13 @@ def _read_key() -> str:
     return os.read(sys.stdin.fileno(), 16).decode(errors="replace")
 
 
-def screen(cluster: Cluster, history: History, width: int) -> Group:
+def screen(cluster: Overview, history: History, width: int) -> Group:
     from rich.console import Group
 
     return Group(*_lines(cluster, history, width))
 
 
-def _lines(cluster: Cluster, history: History, width: int) -> Iterator[Text]:
+def _lines(cluster: Overview, history: History, width: int) -> Iterator[Text]:
     from rich.text import Text
 
     yield Text(_headline(cluster), style="bold")
@@ -451,7 +451,7 @@ def _lines(cluster: Cluster, history: History, width: int) -> Iterator[Text]:
         yield Text("leaders: " + ", ".join(f"node {it} from {at}" for it, _, at in reversed(history.leaders)))
 
 
-def _headline(cluster: Cluster) -> str:
+def _headline(cluster: Overview) -> str:
     if not cluster.voters:
         return "aioraft top"
     leads = "no leader" if cluster.leader is None else f"node {cluster.leader} leads in term {cluster.term}"

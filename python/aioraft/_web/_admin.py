@@ -27,7 +27,7 @@ from .._errors import ConfigError, MembershipError, RaftError, SnapshotError, Tr
 from .._node import Node
 from .._status import GroupOrder
 from ._exchange import Answer, Request, in_json, in_text
-from ._watch import Watch, report, why_not_ready, with_texts
+from ._watch import Recorder, report, why_not_ready, with_texts
 
 __all__ = ["Admin", "has_token", "member_urls", "origin", "sendable"]
 
@@ -59,7 +59,7 @@ class Admin:
 
     def end(self) -> None:
         """End the streams of events, since the web server closes."""
-        Watch.of(self._node).end()
+        Recorder.of(self._node).end()
 
     async def _read(self, request: Request) -> Answer:
         match request.path:
@@ -79,7 +79,7 @@ class Admin:
                 return await answer_groups(self._node, request.query)
             case "events":
                 headers = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-                return Answer(200, b"" if request.method == "HEAD" else Watch.of(self._node).events(), headers)
+                return Answer(200, b"" if request.method == "HEAD" else Recorder.of(self._node).events(), headers)
             case name if name in FILES:
                 return answer_file(name)
             case _:
@@ -87,7 +87,7 @@ class Admin:
                 return in_text(404, f"there is {known}, and the dashboard at {request.mount}")
 
     async def _readiness(self) -> Answer:
-        if Watch.of(self._node).is_leaving:
+        if Recorder.of(self._node).is_leaving:
             return in_text(503, "this process is about to end")
         reason = await why_not_ready(self._node)
         return in_text(200, "ready") if reason is None else in_text(503, reason)

@@ -1,6 +1,6 @@
 """Wrappers for aiohttp's handlers: `on_leader`, `linearizable`, and `answer_errors` for a whole application.
 
-`Proxy` forwards a request to the leader, and streams the answer back.
+`Forwarder` forwards a request to the leader, and streams the answer back.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from .._status import Status
 from ._admin import member_urls
 from ._exchange import RETRY_AFTER_S, refusal
 
-__all__ = ["NODE", "PROXY", "Proxy", "answer_errors", "linearizable", "on_leader"]
+__all__ = ["FORWARDER", "NODE", "Forwarder", "answer_errors", "linearizable", "on_leader"]
 
 
 NODE: Final[web.AppKey[Node[Any]]] = web.AppKey("aioraft.node", Node)
@@ -86,7 +86,7 @@ def _on_leader(handler: Handler, *, proxy: bool, key: web.AppKey[Any]) -> Handle
             raise web.HTTPTemporaryRedirect(target)
         if was_passed_on(request):
             raise unavailable("this node was taken for the leader, and is not: an election is under way")
-        return await request.config_dict[PROXY].pass_on(
+        return await request.config_dict[FORWARDER].pass_on(
             request, target, functools.partial(_is_there, node, status.leader)
         )
 
@@ -207,7 +207,7 @@ _LOOK_S: Final = 0.5
 _log: Final = logging.getLogger("aioraft.web")
 
 
-class Proxy:
+class Forwarder:
     """Forwards the requests of one application to other nodes."""
 
     def __init__(self) -> None:
@@ -315,4 +315,4 @@ def _end_to_end(headers: CIMultiDictProxy[str]) -> CIMultiDict[str]:
     return CIMultiDict((name, value) for name, value in headers.items() if name.lower() not in dropped)
 
 
-PROXY: Final[web.AppKey[Proxy]] = web.AppKey("aioraft.proxy", Proxy)
+FORWARDER: Final[web.AppKey[Forwarder]] = web.AppKey("aioraft.proxy", Forwarder)

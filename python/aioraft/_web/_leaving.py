@@ -20,7 +20,7 @@ from typing import Any, Final
 from .._calls import Calls
 from .._errors import ConfigError, FatalError, RaftError
 from .._node import Node
-from ._watch import Watch
+from ._watch import Recorder
 
 __all__ = ["SIGNALS", "Leaving", "hand_over", "handle_signals_first", "running"]
 
@@ -38,7 +38,7 @@ async def hand_over(node: Calls[Any], *, linger: float = 0.0) -> None:
     leadership if it leads, and the streams of `/events` end. Raises only CancelledError: if no other node can take
     over, this one leads until it is closed.
     """
-    watch = Watch.of(node)
+    watch = Recorder.of(node)
     watch.is_leaving = True
     try:
         await asyncio.sleep(linger)
@@ -157,7 +157,7 @@ def handle_signals_first(node: Calls[Any], linger: float = 0.0) -> Callable[[], 
 
     With other servers it changes nothing: an event loop with handlers of its own still gets the signals.
     """
-    watch = Watch.of(node)
+    watch = Recorder.of(node)
     if watch.is_guarded or threading.current_thread() is not threading.main_thread():
         return lambda: None
     former = {int(number): handler for number in SIGNALS if callable(handler := signal.getsignal(number))}

@@ -1,4 +1,4 @@
-"""Reports on a node's state, and `Watch`, which records the last 15 minutes for the dashboard.
+"""Reports on a node's state, and `Recorder`, which records the last 15 minutes for the dashboard.
 
 So a dashboard that is opened after a failure shows what led to it.
 """
@@ -22,7 +22,7 @@ from .._leadership import Leadership, LeadershipChanges
 from .._metrics import Histogram
 from .._status import Status, troubles_of, why_no_leader
 
-__all__ = ["Watch", "report", "why_not_ready"]
+__all__ = ["Recorder", "report", "why_not_ready"]
 
 
 _STEADY: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -32,13 +32,13 @@ _SAMPLES: Final = 900
 _LEADERSHIPS: Final = 50
 
 
-class Watch:
+class Recorder:
     """Records the state of one node every second, and at each change of the leader. It begins when it is first used.
 
     All readers share the newest state. A slow reader skips some states, so none are queued for it.
     """
 
-    _all: Final = weakref.WeakKeyDictionary[Calls[Any], "Watch"]()
+    _all: Final = weakref.WeakKeyDictionary[Calls[Any], "Recorder"]()
 
     def __init__(self) -> None:
         """Private: use `of`."""
@@ -61,8 +61,8 @@ class Watch:
         self._news = asyncio.Event()
 
     @classmethod
-    def of(cls, node: Calls[Any]) -> Watch:
-        """Return the `Watch` of `node`. It begins to record at the first call inside a running loop."""
+    def of(cls, node: Calls[Any]) -> Recorder:
+        """Return the `Recorder` of `node`. It begins to record at the first call inside a running loop."""
         watch = cls._all.get(node)
         if watch is None:
             watch = cls._all[node] = cls()

@@ -33,7 +33,7 @@ class Home(Protocol):
         ...
 
     @property
-    def open_caller(self) -> Caller | None:
+    def open_caller(self) -> Sender | None:
         """What sends the object's calls. None before the node or client has started, and while a command runs."""
         ...
 
@@ -79,7 +79,7 @@ class Unattached:
 UNATTACHED: Final = Unattached()
 
 
-class Caller(Protocol):
+class Sender(Protocol):
     """What sends the calls of objects: a node's `Caller`, or a client's `Remote`."""
 
     @property

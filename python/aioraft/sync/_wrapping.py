@@ -48,7 +48,7 @@ WAIT_S: Final = 10.0
 """The default timeout, in seconds, of calls whose asynchronous form waits for ever. The same as for proposals."""
 
 
-class Method(Protocol[P, T_co]):
+class WrappedMethod(Protocol[P, T_co]):
     """The type of a wrapped method, for type checkers."""
 
     def __get__(self, proxy: object, kind: type, /) -> Callable[P, T_co]: ...
@@ -325,9 +325,9 @@ def _retrieve(task: asyncio.Task[Any]) -> None:
 # Methods
 
 
-def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Method[P, T]:
+def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> WrappedMethod[P, T]:
     """Wrap a coroutine method."""
-    return cast(Method[P, T], wrapped(method))
+    return cast(WrappedMethod[P, T], wrapped(method))
 
 
 def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -> Proposing[P]:
@@ -347,22 +347,22 @@ def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -
     return cast(Proposing[P], _shown_as(method, call))
 
 
-def iterating(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Method[P, Steps[T]]:
+def iterating(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> WrappedMethod[P, Steps[T]]:
     """Wrap a method that returns an asynchronous iterator."""
-    return cast(Method[P, Steps[T]], wrapped(method))
+    return cast(WrappedMethod[P, Steps[T]], wrapped(method))
 
 
-def plain(method: Callable[Concatenate[Any, P], T]) -> Method[P, T]:
+def plain(method: Callable[Concatenate[Any, P], T]) -> WrappedMethod[P, T]:
     """Wrap a method that never waits."""
-    return cast(Method[P, T], wrapped(method))
+    return cast(WrappedMethod[P, T], wrapped(method))
 
 
-def giving(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> Method[P, F]:
+def giving(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> WrappedMethod[P, F]:
     """Wrap a method whose result gets a `proxy`. The result belongs to this process, not to forked children."""
-    return cast(Method[P, F], wrapped(method))
+    return cast(WrappedMethod[P, F], wrapped(method))
 
 
-def beginning(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> Method[P, F]:
+def beginning(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> WrappedMethod[P, F]:
     """Wrap a method that returns a lock or election. It needs no connection, so the result works in any process."""
     name, limited = method.__name__, _limited(method)
 
@@ -372,7 +372,7 @@ def beginning(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> 
         made._target(owner._per_process.runner())  # checks the arguments
         return made
 
-    return cast(Method[P, F], _shown_as(method, call))
+    return cast(WrappedMethod[P, F], _shown_as(method, call))
 
 
 def wrapped(method: Callable[..., Any]) -> Callable[..., Any]:

@@ -16,7 +16,7 @@ from aiohttp import ClientResponse, ClientSession, ClientTimeout
 
 import aioraft
 from aioraft._web import _watch
-from aioraft._web._watch import Watch
+from aioraft._web._watch import Recorder
 from aioraft.testing import TEST_CONFIG
 from core_help import on_every_loop
 from machines import Kept
@@ -119,7 +119,7 @@ async def test_events_tell_what_was_and_what_is_new_and_end_with_the_application
 async def test_events_are_in_order_after_the_clock_was_set_back(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
     node = alone()
     async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
-        watch = Watch.of(node)
+        watch = Recorder.of(node)
         await until(lambda: len(watch._samples) > 1, "there are samples")
         clock = types.SimpleNamespace(time=lambda: time.time() - 3600, clock_gettime=time.clock_gettime)
         monkeypatch.setattr(_watch, "time", clock)
@@ -144,7 +144,7 @@ async def test_events_tell_that_a_node_has_ended_or_serves_a_client_no_longer(se
                 if event["node"]["leader"] == 1:
                     break
             assert [peer["connected"] for peer in event["node"]["peers"]] == [True]
-            watch = Watch.of(node)
+            watch = Recorder.of(node)
             await until(lambda: bool(watch._leaderships), "the leader is noted")
             await node.aclose()
             async for event in read_events(response):

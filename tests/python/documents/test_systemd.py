@@ -11,7 +11,7 @@ import pytest
 
 import aioraft
 from aioraft._cli import _serve
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._serve_node import DRAIN_S
 from aioraft._cli._serve_settings import read_settings
 from documents import ROOT, blocks

@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft._web._exchange import STATUSES
-from aioraft._web._watch import Watch
+from aioraft._web._watch import Recorder
 from aioraft.testing import TEST_CONFIG
 from documents import ROOT, blocks, commands
 from machines import Kept
@@ -72,7 +72,7 @@ async def test_the_schema_of_the_events() -> None:
     (event,) = (block for block in blocks("docs/web.md", "text") if '"samples"' in block)
     shown = json.loads(re.sub(r"//.*", "", event))
     async with alone() as node, node.lock("backup"):
-        events = Watch.of(node).events()
+        events = Recorder.of(node).events()
         real: dict[str, Any] = {}
         while not (real and real["locks"] and real["samples"]):
             real = json.loads((await anext(events)).partition(b"data: ")[2])

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from certificates import DAY, Authority
 from documents import blocks, commands
 from machines import Adder

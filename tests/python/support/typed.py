@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from aioraft import _cli
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus
 
 
 class Typed:
@@ -16,14 +16,14 @@ class Typed:
     def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
         self._capsys = capsys
 
-    async def __call__(self, *arguments: str, status: Status = Status.OK) -> str:
+    async def __call__(self, *arguments: str, status: ExitStatus = ExitStatus.OK) -> str:
         """Return what was said, on standard output where all is well."""
         typed = [*arguments, "--cluster", "aioraft.testing"]
         self._capsys.readouterr()
         ended = await asyncio.to_thread(_cli.main, typed)
         output, errors = self._capsys.readouterr()
         assert ended == status, (typed, output, errors)
-        if status == Status.OK:
+        if status == ExitStatus.OK:
             assert not errors
             return output
         assert errors.startswith(f"aioraft {arguments[0]}: ")

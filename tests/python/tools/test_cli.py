@@ -19,7 +19,8 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft._cli import _inspect, _locks, _members, _recover
-from aioraft._cli._command import CommandError, Status
+from aioraft._cli._command import CommandError
+from aioraft._cli._command import ExitStatus as Status
 
 OPERATIONS = pathlib.Path(__file__).parents[3] / "docs" / "operations.md"
 

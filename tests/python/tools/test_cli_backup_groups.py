@@ -9,7 +9,7 @@ import pathlib
 import pytest
 
 import aioraft
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus
 from aioraft._cli._recover import Backup, Restored
 from aioraft.objects import Counter
 from aioraft.testing.plugin import RaftCluster
@@ -161,7 +161,7 @@ async def test_a_group_that_no_program_uses_is_refused_or_left_out(
         *_, last = groups_of(cluster.nodes[1:], "sums", Kept)
         await last.open("one")
         asked = ("backup", file, "--node", cluster.nodes[0].address)
-        refused = await typed(*asked, status=Status.REFUSED)
+        refused = await typed(*asked, status=ExitStatus.REFUSED)
         assert 'rooms "lobby" cannot be saved: no program uses it on node' in refused
         assert "--stale" in refused
         assert not pathlib.Path(file).exists()
@@ -184,7 +184,7 @@ async def test_a_group_without_snapshots_is_named(
     async with raft_cluster(1, Kept) as cluster:
         [node] = cluster.nodes
         await node.groups("plain", Adder).open("one")
-        refused = await typed("backup", str(tmp_path / "b"), "--node", node.address, status=Status.REFUSED)
+        refused = await typed("backup", str(tmp_path / "b"), "--node", node.address, status=ExitStatus.REFUSED)
         assert 'plain "one" cannot be saved: the state machine has no snapshot()' in refused
 
 
@@ -203,6 +203,6 @@ async def test_damage_is_noticed_before_anything_is_written(
     changed = one[:half] + bytes([one[half] ^ 1]) + one[half + 1 :]
     for damaged in (one[:half], one[:-1], one[:half] + two[half:], one + b"\0", changed):
         files[0].write_bytes(damaged)
-        said = await typed("restore", str(files[0]), str(tmp_path / "new"), status=Status.UNREADABLE)
+        said = await typed("restore", str(files[0]), str(tmp_path / "new"), status=ExitStatus.UNREADABLE)
         assert "is no whole backup" in said
         assert not (tmp_path / "new").exists()

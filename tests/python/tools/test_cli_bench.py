@@ -12,7 +12,7 @@ import sys
 import pytest
 
 from aioraft._cli._bench import Latencies
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 
 CONFIGS = """
 import aioraft

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from leaders import STEADY

@@ -18,7 +18,7 @@ import pytest
 
 import aioraft
 from aioraft._cli import _export, main
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._export import _Line
 from aioraft._cli._json_lines import records
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set

@@ -20,7 +20,7 @@ import pytest_asyncio
 
 import aioraft
 import make_archive
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._inspect import Report
 from test_cli import command
 

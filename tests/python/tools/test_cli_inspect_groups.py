@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._inspect import Report
 from aioraft.testing.plugin import RaftCluster
 from machines import Kept

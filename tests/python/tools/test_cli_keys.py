@@ -14,7 +14,7 @@ import pytest
 import aioraft
 from aioraft import _cli, _core
 from aioraft._admin import AdminError
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._keys import _as_lines, _as_object
 from aioraft._cli._locks import ListedClient
 from aioraft.objects import Dict, Objects, Update

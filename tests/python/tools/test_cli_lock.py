@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from aioraft.testing.plugin import RaftCluster
 from beside import beside, for_ever
 from machines import Adder

@@ -22,7 +22,7 @@ import aioraft
 from aioraft import _cli, _core
 from aioraft._admin import AdminError
 from aioraft._cli import _command as _table
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._members import Members, StatusAnswer
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster

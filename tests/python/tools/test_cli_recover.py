@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._recover import Recovery
 from aioraft.testing.plugin import RaftCluster
 from processes import DEADLINE_S, reserved_addresses

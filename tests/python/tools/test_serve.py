@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from aioraft.objects import Dict
 from processes import DEADLINE_S
 from served import QUICK, Served, serving, three_served

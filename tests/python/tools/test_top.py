@@ -23,9 +23,9 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from aioraft._cli._command import Status
-from aioraft._cli._members import GroupCounts, Member, Members, NodeStatus, Peer
-from aioraft._cli._top import Answer, Cluster, History, Watched, overview, screen
+from aioraft._cli._command import ExitStatus as Status
+from aioraft._cli._members import CountedGroups, Member, Members, NodeStatus, Peer
+from aioraft._cli._top import History, NodeAnswer, Overview, Watched, overview, screen
 from processes import DEADLINE_S
 from served import Served, hears_hang_ups, three_served
 from test_cli import command
@@ -39,7 +39,7 @@ COLUMNS, LINES = 80, 24
 
 def look(
     number: int, *, leader: int | None = 1, at: float = NOW, applied: int = 500, term: int = 5, **more: Any
-) -> Answer:
+) -> NodeAnswer:
     """What node `number` of three says; the leader has 500 entries."""
     peers = [
         Peer(id=it, address=f"n{it}:1", connected=True, trouble=None, matched=matched, state="replicate")
@@ -76,18 +76,18 @@ def look(
         peers=peers,
     )
     status.update(more)  # type: ignore[typeddict-item]  # what a test changes
-    return Answer(at, status, Members(leader=leader, incarnation=0, members=[member(it) for it in (1, 2, 3)]))
+    return NodeAnswer(at, status, Members(leader=leader, incarnation=0, members=[member(it) for it in (1, 2, 3)]))
 
 
 def member(number: int, *, connected: bool = True, votes: bool = True) -> Member:
     return Member(id=number, address=f"n{number}:1", votes=votes, connected=connected, identity=None, metadata={})
 
 
-def watched(number: int, *answers: Answer, trouble: str | None = None) -> Watched:
+def watched(number: int, *answers: NodeAnswer, trouble: str | None = None) -> Watched:
     return Watched(f"n{number}:1", answers, trouble)
 
 
-def shown(cluster: Cluster, history: History | None = None, width: int = COLUMNS) -> str:
+def shown(cluster: Overview, history: History | None = None, width: int = COLUMNS) -> str:
     output = io.StringIO()
     if history is None:
         history = History()
@@ -113,10 +113,10 @@ def test_three_that_are_well() -> None:
 
 
 def test_groups_that_need_somebody_are_counted() -> None:
-    def counts(**more: int) -> GroupCounts:
-        return GroupCounts(**{"known": 7, "copies": 7, "led": 2, "leaderless": 0, "failed": 0, **more})  # type: ignore[typeddict-item]
+    def counts(**more: int) -> CountedGroups:
+        return CountedGroups(**{"known": 7, "copies": 7, "led": 2, "leaderless": 0, "failed": 0, **more})  # type: ignore[typeddict-item]
 
-    def three(*groups: GroupCounts | None) -> str:
+    def three(*groups: CountedGroups | None) -> str:
         return shown(
             overview([watched(it, look(it, groups=of)) for it, of in zip((1, 2, 3), groups, strict=True)], NOW)
         )

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._cli._command import Status
+from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._serve_settings import SECTIONS, Http, Log, example, read_settings, with_names_of_the_file
 from aioraft._cli._serve_settings import names_nodes as is_told_by
 from test_cli import command
