@@ -13,7 +13,6 @@ from typing import Any, ClassVar, Generic, Literal, Self, TypeVar, cast, overloa
 from ._checks import check_id
 from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_timeout, seconds_of
 from ._core import Core
-from ._entries import Commits, Data, as_items, key_block, propose_slices, wait_for_room
 from ._errors import (
     ConfigError,
     FatalError,
@@ -29,9 +28,20 @@ from ._errors import (
 from ._leadership import Leadership, LeadershipChanges, Leading, leader_known_to
 from ._metrics import Metrics
 from ._metrics import from_core as metrics_from_core
+from ._pacing import (
+    Commits,
+    Data,
+    as_items,
+    key_block,
+    paced_calls,
+    paced_iterator,
+    paces_itself,
+    pause_after_refusals,
+    propose_slices,
+    wait_for_room,
+)
 from ._state_machine import StateMachine
 from ._status import Status, from_core, why_no_leader
-from ._tasks import paced_calls, paced_iterator, paces_itself, pause_after_refusals
 from .coordination._coordinates import Coordinates
 from .objects._objects import Objects
 from .objects._replicated import Replicated

@@ -8,11 +8,11 @@ from collections.abc import Iterable, Mapping
 from typing import TypeAlias
 
 from ._checks import check_id, check_reachable, is_utf8
-from ._config import DEFAULT_TIMEOUT, Config, Deadline, Timeout, seconds_of
+from ._config import DEFAULT_TIMEOUT, Config, Timeout, seconds_of
 from ._core import Core
 from ._errors import ConfigError, MembershipError, MembershipTimeoutError, ReadTimeoutError, shown
+from ._pacing import Deadline, paced_calls
 from ._status import Status
-from ._tasks import paced_calls
 
 __all__ = [
     "AddLearner",

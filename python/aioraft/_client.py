@@ -13,10 +13,9 @@ from ._calls import Calls, wait_uninterrupted
 from ._checks import check_cluster, check_socket_path, parse_address
 from ._config import Config, check_timeout
 from ._core import Entry
-from ._entries import APPLICATION
 from ._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, shown
 from ._metrics import Metrics
-from ._tasks import paced_calls
+from ._pacing import APPLICATION, paced_calls
 from .coordination._holders import check_seconds
 from .objects._remote import Remote
 from .objects._replicated import Replicated

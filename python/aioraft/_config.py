@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import enum
 import math
@@ -16,7 +15,6 @@ __all__ = [
     "DEFAULT_TIMEOUT",
     "TLS",
     "Config",
-    "Deadline",
     "DefaultTimeout",
     "Timeout",
     "check_timeout",
@@ -277,17 +275,3 @@ def _number(value: Any) -> float:
         return float(value)
     except OverflowError:
         return math.inf if value > 0 else -math.inf
-
-
-@dataclasses.dataclass
-class Deadline:
-    """A timeout that several calls share, in seconds."""
-
-    timeout: float | None
-    began: float = dataclasses.field(default_factory=lambda: asyncio.get_running_loop().time())
-
-    def seconds(self) -> float | None:
-        """Return how many seconds are left; None without a limit."""
-        if self.timeout is None:
-            return None
-        return max(0.0, self.timeout - (asyncio.get_running_loop().time() - self.began))

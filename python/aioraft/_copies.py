@@ -19,8 +19,8 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from ._entries import APPLICATION, NOTE, OBJECT
 from ._errors import FatalError, NodeClosedError
+from ._pacing import APPLICATION, NOTE, OBJECT
 
 if TYPE_CHECKING:
     from ._core import Core, Entry

@@ -27,9 +27,9 @@ from ._errors import (
     shown,
 )
 from ._metrics import GroupMetrics
+from ._pacing import Slices, paced_calls
 from ._state_machine import StateMachine, _overrides, claim, has_batch, has_snapshot, is_claimed
 from ._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
-from ._tasks import Slices, paced_calls
 from .objects._objects import Objects
 from .objects._replicated import UNATTACHED, Replicated
 

@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from ._errors import NodeClosedError, RaftError
-from ._tasks import Body, paced_calls
+from ._pacing import Body, paced_calls
 
 if TYPE_CHECKING:
     from ._core import Core

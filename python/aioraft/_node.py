@@ -20,6 +20,7 @@ from ._core import Core, Faults
 from ._errors import ConfigError, NodeClosedError, RaftError, WrongLoopError
 from ._groups import Groups, NodeGroups
 from ._metrics import Metrics
+from ._pacing import paced_calls
 from ._start import (
     Place,
     Seeds,
@@ -32,7 +33,6 @@ from ._start import (
 )
 from ._state_machine import StateMachine, ask_durable, claim, has_batch, has_snapshot
 from ._status import GroupInfo, GroupOrder
-from ._tasks import paced_calls
 from .objects._objects import Objects
 from .objects._replicated import Replicated
 

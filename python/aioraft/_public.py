@@ -5,7 +5,6 @@ from ._changes import AddLearner, Change, Demote, MemberInfo, MembershipChange, 
 from ._client import Client, connect
 from ._config import DEFAULT_TIMEOUT, TLS, Config, DefaultTimeout, Timeout
 from ._core import Entry
-from ._entries import Commits, Data
 from ._errors import (
     AppliedWithoutResultError,
     ApplyError,
@@ -51,6 +50,7 @@ from ._metrics import (
     SnapshotProgress,
 )
 from ._node import Node
+from ._pacing import Commits, Data
 from ._remote_groups import ClientGroups
 from ._snapshots import SnapshotData
 from ._state_machine import StateMachine

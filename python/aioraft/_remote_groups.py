@@ -15,7 +15,7 @@ from ._client import Reader, ask_host
 from ._config import DEFAULT_TIMEOUT, Timeout, seconds_of
 from ._errors import AppliedWithoutResultError, ConfigError, FatalError, LockLostError
 from ._groups import STATE, Group, check_state, checked_id, make_state, within
-from ._tasks import paced_calls
+from ._pacing import paced_calls
 from .objects._remote import Remote
 from .objects._replicated import Replicated
 

@@ -19,7 +19,7 @@ pub fn kind(number: u8) -> PyResult<Kind> {
 pub enum Prefix<'a> {
     /// Only the command's kind.
     Kind(Kind),
-    /// An idempotency key, as `aioraft._entries` encodes it.
+    /// An idempotency key, as `aioraft._pacing` encodes it.
     Key(&'a [u8; KEY_LEN]),
 }
 

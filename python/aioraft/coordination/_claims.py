@@ -38,8 +38,8 @@ from .._errors import (
     RaftError,
 )
 from .._metrics import LockMetrics
+from .._pacing import Body, Slices
 from .._status import NO_LEADER
-from .._tasks import Body, Slices
 from . import _clock
 from ._holders import from_core
 

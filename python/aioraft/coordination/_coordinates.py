@@ -13,7 +13,7 @@ from .._config import Config
 from .._core import Core
 from .._errors import ConfigError, ReadTimeoutError, shown
 from .._metrics import LockMetrics
-from .._tasks import paced_calls, paced_iterator
+from .._pacing import paced_calls, paced_iterator
 from ._claims import Claims
 from ._holders import DEFAULT_TTL, LockHolder, check_name, check_seconds, check_ttl, from_core
 from ._lock import Election, Lock

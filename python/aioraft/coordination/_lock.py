@@ -9,7 +9,7 @@ from types import TracebackType
 
 from .._config import check_timeout
 from .._errors import LockLostError, NodeClosedError
-from .._tasks import Body, paced_calls, paced_iterator
+from .._pacing import Body, paced_calls, paced_iterator
 from ._claims import Claim, Claims
 from ._holders import check_name, check_note, check_permits, check_ttl
 

@@ -26,7 +26,7 @@ from .._errors import (
     ReentrantCallError,
     shown,
 )
-from .._tasks import Body, paced_calls
+from .._pacing import Body, paced_calls
 from ._claims import Claim, Claims
 from ._clock import steady_ns
 from ._holders import default_note

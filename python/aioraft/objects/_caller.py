@@ -13,11 +13,10 @@ import copy
 from collections.abc import Container, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from .._config import DEFAULT_TIMEOUT, Deadline, Timeout, check_timeout
-from .._entries import NOTE, OBJECT, wait_for_room
+from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._errors import FatalError, NodeClosedError, Outcome, ProposalTimeoutError, ProposalTooLargeError
+from .._pacing import NOTE, OBJECT, Deadline, paced_call, pause_after_refusals, wait_for_room
 from .._status import why_no_leader
-from .._tasks import paced_call, pause_after_refusals
 from ._codec import decoder, encoder, head
 from ._schema import InitialFields
 

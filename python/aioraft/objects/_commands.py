@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol
 
 from .._config import DEFAULT_TIMEOUT, Timeout
 from .._errors import ConfigError, shown
-from .._tasks import refuse
+from .._pacing import refuse
 from ._codec import ObjectCommand, head
 
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from .._copies import StateComparison
 from .._core import Entry
-from .._entries import OBJECT, TIME
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, shown
+from .._pacing import OBJECT, TIME
 from .._snapshots import SnapshotData
 from .._state_machine import LOCAL_ERRORS, StateMachine, _overrides, check, has_batch, has_snapshot
 from ._caller import Caller, KnownCommands, Method, Methods

@@ -7,8 +7,9 @@ import contextlib
 import heapq
 from typing import Generic, NamedTuple, TypeVar
 
-from .._config import Deadline, check_timeout
+from .._config import check_timeout
 from .._errors import RaftError, ReadTimeoutError
+from .._pacing import Deadline
 from .._status import NO_LEADER
 from ._commands import command, query
 from ._replicated import Replicated

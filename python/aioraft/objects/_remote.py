@@ -7,9 +7,8 @@ import contextlib
 import functools
 from typing import TYPE_CHECKING, Any, Final, Never
 
-from .._config import Deadline, Timeout, seconds_of
+from .._config import Timeout, seconds_of
 from .._core import Entry
-from .._entries import OBJECT, wait_for_room
 from .._errors import (
     ApplyError,
     ConfigError,
@@ -22,7 +21,7 @@ from .._errors import (
     ReadTimeoutError,
 )
 from .._outcomes import answer_of
-from .._tasks import paced_call
+from .._pacing import OBJECT, Deadline, paced_call, wait_for_room
 from ._caller import CHECK_AGAIN_S, not_sent, unknown
 from ._codec import head
 from ._objects import ask_admission, ask_query, check_object_name, check_objects, check_target, read_admission

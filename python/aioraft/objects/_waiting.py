@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, MutableM
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from .._errors import NodeClosedError
-from .._tasks import paced_call
+from .._pacing import paced_call
 
 if TYPE_CHECKING:
     from ._remote import Remote

@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, Never, Self, TypeVar, Unpack, cast, overload
 
-from .. import _calls, _client, _entries, _groups, _leadership, _node, _remote_groups, objects
+from .. import _calls, _client, _groups, _leadership, _node, _pacing, _remote_groups, objects
 from .._changes import ChangesMembers
 from .._config import DEFAULT_TIMEOUT, Config, Timeout
 from .._core import Entry
-from .._entries import Data
 from .._errors import NodeClosedError, RaftError
 from .._node import _ById, _ByName, _Joining
+from .._pacing import Data
 from .._state_machine import StateMachine
 from ..coordination import Grant, _lock, _timer
 from ..objects._replicated import Replicated
@@ -69,7 +69,7 @@ _ClientGroups = _remote_groups.ClientGroups[Any]
 # What calls return
 
 
-class Commits(Steps[Entry], of=_entries.Commits):
+class Commits(Steps[Entry], of=_pacing.Commits):
     """As `aioraft.Commits`."""
 
     @property
@@ -79,7 +79,7 @@ class Commits(Steps[Entry], of=_entries.Commits):
             return cast(int, self._arrived[0].index) - 1
         return cast(int, self._target(self._per_process.runner()).position)
 
-    batches = iterating(_entries.Commits.batches)
+    batches = iterating(_pacing.Commits.batches)
 
 
 class Tick(Bodies["Tick"], of=_timer.Tick):

@@ -340,7 +340,7 @@ class Core:
         Raises TypeError if `data` is not bytes, and `ProposalTooLargeError`. The future fails with
         `ProposalTimeoutError` or `NotCommittedError` (not committed), `OutcomeUnknownError` (it may be applied),
         `ApplyError` or `AppliedWithoutResultError` (it is applied). `kind` becomes `Entry.kind`. Of all commands with
-        the same `key`, which `aioraft._entries` encodes, only the first is applied; the others fail with
+        the same `key`, which `aioraft._pacing` encodes, only the first is applied; the others fail with
         `AppliedWithoutResultError`.
         """
     def propose_for_thread(self, /, call: "object", data: bytes | bytearray | memoryview, timeout: "float | None") -> bool:

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 import aioraft
-from aioraft._entries import OBJECT
+from aioraft._pacing import OBJECT
 from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table, _schema
 from aioraft.objects._codec import head
 from machines import Adder, Kept
