@@ -10,8 +10,7 @@ from collections.abc import Container, Iterable, Mapping
 from types import TracebackType
 from typing import Any, ClassVar, Generic, Literal, Self, TypeVar, cast, overload
 
-from ._checks import check_id
-from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_timeout, seconds_of
+from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, seconds_of
 from ._core import Core
 from ._errors import (
     ConfigError,

@@ -7,8 +7,7 @@ import dataclasses
 from collections.abc import Iterable, Mapping
 from typing import TypeAlias
 
-from ._checks import check_id, check_reachable, is_utf8
-from ._config import DEFAULT_TIMEOUT, Config, Timeout, seconds_of
+from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_reachable, is_utf8, seconds_of
 from ._core import Core
 from ._errors import ConfigError, MembershipError, MembershipTimeoutError, ReadTimeoutError, shown
 from ._pacing import Deadline, paced_calls

@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from . import _core, _outcomes
 from ._calls import Calls, wait_uninterrupted
-from ._checks import check_cluster, check_socket_path, parse_address
-from ._config import Config, check_timeout
+from ._config import Config, check_cluster, check_socket_path, check_timeout, parse_address
 from ._core import Entry
 from ._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, shown
 from ._metrics import Metrics

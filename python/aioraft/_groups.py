@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 from . import _core
 from ._calls import ReplicaCalls
 from ._changes import members_in
-from ._checks import check_text
-from ._config import DEFAULT_TIMEOUT, Timeout, seconds_of
+from ._config import DEFAULT_TIMEOUT, Timeout, check_text, seconds_of
 from ._copies import ComparedMachine
 from ._errors import (
     AppliedWithoutResultError,

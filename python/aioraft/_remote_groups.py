@@ -10,9 +10,8 @@ from weakref import WeakValueDictionary
 
 from . import _core
 from ._calls import Calls, wait_uninterrupted
-from ._checks import check_text
 from ._client import Reader, ask_host
-from ._config import DEFAULT_TIMEOUT, Timeout, seconds_of
+from ._config import DEFAULT_TIMEOUT, Timeout, check_text, seconds_of
 from ._errors import AppliedWithoutResultError, ConfigError, FatalError, LockLostError
 from ._groups import STATE, Group, check_state, checked_id, make_state, within
 from ._pacing import paced_calls

@@ -22,8 +22,7 @@ from collections.abc import Sequence
 from typing import Any, cast
 
 from ._admin import AdminError, Kind
-from ._checks import canonical, check_reachable, is_loopback, is_short_text, parse_address
-from ._config import TLS
+from ._config import TLS, canonical, check_reachable, is_loopback, is_short_text, parse_address
 from ._core import AdminClient, Core, listeners, recorded
 from ._errors import ConfigError, shown
 from ._leadership import leader_known_to

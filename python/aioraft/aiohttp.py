@@ -25,7 +25,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import Any, Final, TypeVar, cast
 
 from ._calls import Calls
-from ._checks import warn_if_milliseconds
+from ._config import warn_if_milliseconds
 
 try:
     from aiohttp import web

@@ -19,7 +19,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from typing import Any, TypeAlias, TypeVar
 
 from ._calls import Calls
-from ._checks import warn_if_milliseconds
+from ._config import warn_if_milliseconds
 from ._errors import RaftError
 from ._web._admin import Admin
 from ._web._exchange import SLOW_READER_S, Answer, Request, refusal

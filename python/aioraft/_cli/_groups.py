@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from aioraft._admin import AdminError
-from aioraft._checks import is_utf8
+from aioraft._config import is_utf8
 from aioraft._status import ORDERS, GroupInfo, GroupRow, group_info_from_core
 
 from ._command import ExitStatus, Subcommand, columns, count, of_bytes, printable

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from aioraft import _core
 from aioraft._admin import AdminError
-from aioraft._checks import check_cluster, check_id, parse_address
+from aioraft._config import check_cluster, check_id, parse_address
 from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError
 
 from ._command import CommandError, ExitStatus, seconds

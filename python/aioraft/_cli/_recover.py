@@ -10,7 +10,7 @@ import time
 from typing import TYPE_CHECKING, TypedDict, cast
 
 from aioraft import _core
-from aioraft._checks import check_cluster
+from aioraft._config import check_cluster
 from aioraft._errors import ConfigError, RaftError
 
 from ._command import CommandError, ExitStatus, Subcommand, of_bytes, printable

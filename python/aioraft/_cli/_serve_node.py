@@ -18,7 +18,7 @@ from aiohttp.typedefs import Handler
 
 import aioraft
 import aioraft.aiohttp
-from aioraft._checks import is_loopback
+from aioraft._config import is_loopback
 from aioraft._start import bind
 from aioraft._web._admin import has_token
 from aioraft.aiohttp import hand_over

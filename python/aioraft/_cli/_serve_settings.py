@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final, Literal, cast
 
 import aioraft
-from aioraft._checks import is_loopback, parse_address
+from aioraft._config import is_loopback, parse_address
 from aioraft._errors import shown
 from aioraft._web._admin import origin, sendable
 

@@ -25,8 +25,7 @@ from typing import IO, Any, Final, NamedTuple, Never, Self
 
 import aioraft
 
-from .._checks import is_loopback, parse_address
-from .._config import TLS
+from .._config import TLS, is_loopback, parse_address
 from .._errors import ConfigError
 from ..objects import Dict, Table, command
 

@@ -22,7 +22,7 @@ from typing import Any, Final, cast
 
 from .._calls import Calls
 from .._changes import AddLearner, Change, Demote, Promote, Remove, UpdateMember
-from .._checks import caller_stacklevel
+from .._config import caller_stacklevel
 from .._errors import ConfigError, MembershipError, RaftError, SnapshotError, TransferError, shown
 from .._node import Node
 from .._status import GroupOrder
