@@ -15,7 +15,6 @@ from . import _core
 from ._calls import ReplicaCalls
 from ._changes import members_in
 from ._config import DEFAULT_TIMEOUT, Timeout, check_text, seconds_of
-from ._copies import ComparedMachine
 from ._errors import (
     AppliedWithoutResultError,
     ConfigError,
@@ -27,7 +26,7 @@ from ._errors import (
 )
 from ._metrics import GroupMetrics
 from ._pacing import Slices, paced_calls
-from ._state_machine import StateMachine, _overrides, claim, has_batch, has_snapshot, is_claimed
+from ._state_machine import ComparedMachine, StateMachine, _overrides, claim, has_batch, has_snapshot, is_claimed
 from ._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
 from .objects._objects import Objects
 from .objects._replicated import UNATTACHED, Replicated

@@ -14,7 +14,6 @@ from typing import Any, Never, Required, TypedDict, TypeVar, Unpack, overload
 from ._calls import ReplicaCalls, wait_uninterrupted
 from ._changes import ChangesMembers, check_metadata
 from ._config import Config, check_cluster, check_data_dir, check_id, check_members, check_reachable, check_socket_path
-from ._copies import ComparedMachine
 from ._core import Core, Faults
 from ._errors import ConfigError, NodeClosedError, RaftError, WrongLoopError
 from ._groups import Groups, NodeGroups
@@ -30,7 +29,7 @@ from ._start import (
     check_listen,
     check_seeds,
 )
-from ._state_machine import StateMachine, ask_durable, claim, has_batch, has_snapshot
+from ._state_machine import ComparedMachine, StateMachine, ask_durable, claim, has_batch, has_snapshot
 from ._status import GroupInfo, GroupOrder
 from .objects._objects import Objects
 from .objects._replicated import Replicated

@@ -1,25 +1,52 @@
-"""`StateMachine`: the base class of an application's replicated state."""
+"""An application's replicated state: its base class `StateMachine`, and `StateComparison`, which detects that the
+nodes' copies of it differ.
+
+Replicas that apply the same log reach the same state, unless `apply`, or a command of an object, depends on something
+else, or differs between nodes. Raft cannot detect that. So every node computes digests of its state after the same
+entries, and sends them to the others through the log. These entries are the first ones after fixed points of replicated
+time, which is the time that the log's entries carry.
+"""
 
 from __future__ import annotations
 
 import abc
+import asyncio
+import contextlib
 import inspect
+import json
+import logging
+import operator
+import struct
 import typing
 import weakref
-from collections.abc import Callable, Sequence
-from typing import Any, Final, Generic, TypeVar
+import zlib
+from collections import OrderedDict
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 from ._core import Entry
-from ._errors import ConfigError, FatalError, shown
+from ._errors import ConfigError, FatalError, NodeClosedError, shown
+from ._pacing import APPLICATION, NOTE, OBJECT
 from ._snapshots import SnapshotData
+
+if TYPE_CHECKING:
+    from ._core import Core, Entry
 
 __all__ = [
     "LOCAL_ERRORS",
+    "ComparedMachine",
+    "Digests",
+    "ObjectsMissing",
+    "StateComparison",
     "StateMachine",
     "ask_durable",
     "check",
     "check_factory",
     "claim",
+    "content",
+    "decode_report",
+    "digests_of",
+    "encode_report",
     "has_batch",
     "has_snapshot",
     "is_claimed",
@@ -235,3 +262,269 @@ def _overrides(machine: StateMachine[Any], method: str) -> bool:
 
 def _is_async(method: object) -> bool:
     return inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method)
+
+
+Digests: TypeAlias = Mapping[str, tuple[int, ...]]
+"""For each part of the state, a digest of its declared type and one of its content. A part is compared only if both
+nodes have it, with the same type. Tables have a third number: if only one row differs, this number and the second one
+identify the row."""
+
+FindKey: TypeAlias = Callable[[str, int], "str | int | None"]
+"""Returns the key of a table's row, given the part's name and the row's number in `Table._digest`."""
+
+PERIOD_NS: Final = 20_000_000_000
+"""Replicated time between two comparisons: short enough to reveal a faulty deployment soon, and long enough to cost
+little."""
+
+_KEPT: Final = 32
+"""How many of its newest digests a node keeps, to compare them with reports that arrive later."""
+
+_REPORT_TIMEOUT_S: Final = 5.0
+"""The deadline for proposing a report, so that a closing node does not wait long for it."""
+
+_PLAIN: Final = frozenset({bool, bytes, float, int, str, type(None)})
+
+_PARTS_MAX: Final = 1000
+"""Results with more parts are not compared, because that would take too long. 64 bytes of text count as one part."""
+
+_log = logging.getLogger("aioraft.copies")
+
+
+class StateComparison:
+    """What one node knows about the copies of the state on the other nodes."""
+
+    def __init__(self, encode_note: Callable[[int, bytes], bytes], find_key: FindKey | None = None) -> None:
+        """`encode_note` makes the entry that carries a node's report; `find_key` is needed only for tables."""
+        self.due_ns = 0
+        """The state is compared at the first entry with this replicated time or a later one. 0 before the first
+        entry."""
+        self.node = 0
+        """The id of this node. It is set before the node starts, because the log may have reports of its earlier
+        runs."""
+        self._encode_note = encode_note
+        self._find_key = find_key
+        self._core: Core | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._taken: OrderedDict[int, Digests] = OrderedDict()
+        self._sending: asyncio.Future[Any] | None = None
+        self._differing: dict[int, str] = {}
+
+    def attach(self, core: Core) -> None:
+        """Called by the node once it runs."""
+        self._core, self._loop = core, asyncio.get_running_loop()
+        for node, difference in self._differing.items():
+            core.set_difference(node, difference)
+
+    def compare(self, entry: Entry, digests: Callable[[], Digests]) -> None:
+        """Compute the digests after this entry, which has reached `due_ns`, and report them.
+
+        Called inside `apply`. It raises nothing, because the result of an entry must not depend on the comparison.
+        """
+        is_first = self.due_ns == 0  # other nodes may have started earlier, and compare at another entry
+        self.due_ns = (entry.timestamp_ns // PERIOD_NS + 1) * PERIOD_NS
+        if is_first:
+            return
+        try:
+            self._take(entry.index, digests())
+        except Exception:
+            fields = {"node": self.node, "index": entry.index}
+            _log.exception("the state cannot be compared with that of the others", extra={"aioraft": fields})
+
+    def restart(self) -> None:
+        """Forget when the next comparison is due, because a snapshot was restored."""
+        self.due_ns = 0
+
+    def _take(self, index: int, digests: Digests) -> None:
+        """Keep the digests of the state after an entry, and report them to the other nodes."""
+        self._taken[index] = digests
+        if len(self._taken) > _KEPT:
+            self._taken.popitem(last=False)
+        if self._loop is not None:
+            self._loop.call_soon(self._report)
+
+    def _report(self) -> None:
+        """Propose the newest digests as a report to the other nodes.
+
+        Only one report is pending at a time, because a node that catches up computes many digests before its report is
+        applied.
+        """
+        if (
+            self._core is None
+            or self._core.leadership[2] is None
+            or not (self._sending is None or self._sending.done())
+        ):
+            return
+        index, digests = next(reversed(self._taken.items()))
+        report = json.dumps([index, digests], separators=(",", ":")).encode()
+        with contextlib.suppress(NodeClosedError, FatalError):
+            self._sending = self._core.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
+            self._sending.add_done_callback(lambda sent: sent.cancelled() or sent.exception())  # errors do no harm
+
+    def receive(self, node: int, report: bytes) -> None:
+        """Compare the report of another node with this node's digests. Called inside `apply`."""
+        index, theirs = json.loads(report)
+        ours = self._taken.get(index)
+        if node == self.node or ours is None:
+            return
+        part = next((part for part, digest in sorted(ours.items()) if _differs(digest, theirs.get(part))), None)
+        if part is None:
+            if self._differing.pop(node, None) is not None:
+                if self._core is not None:
+                    self._core.set_difference(node, None)
+                fields = {"node": self.node, "peer": node, "index": index}
+                _log.warning(
+                    "the copies of node %d and node %d are equal again", self.node, node, extra={"aioraft": fields}
+                )
+            return
+        part = self._name(part, ours[part], theirs[part])
+        if node not in self._differing:
+            _log.error(
+                "the copies of the state differ: %s is not the same on node %d and node %d, as of entry %d; do all "
+                "nodes run the same program, and does what it applies depend on nothing but the log and the state?",
+                part,
+                self.node,
+                node,
+                index,
+                extra={"aioraft": {"node": self.node, "peer": node, "index": index, "part": part}},
+            )
+        self._differing[node] = f"{part} differs on node {node}, as of entry {index}"
+        if self._core is not None:
+            self._core.set_difference(node, self._differing[node])
+
+    def _name(self, part: str, ours: Sequence[int], theirs: Sequence[int]) -> str:
+        """Return the name of the part, with the key of the row if exactly one row of a table differs."""
+        if self._find_key is None or len(ours) < 3 or len(theirs) < 3:
+            return part
+        row, rest = divmod(ours[2] - theirs[2], ours[1] - theirs[1])
+        key = None if rest else self._find_key(part, row)
+        return part if key is None else f"{part}[{key!r}]"
+
+
+def _differs(ours: Sequence[int], theirs: Any) -> bool:
+    return theirs is not None and theirs[0] == ours[0] and theirs[1] != ours[1]
+
+
+def content(value: Any) -> int | None:
+    """Return a digest of a value, or None for types with which equal values can have different digests."""
+    form = _form(value, [_PARTS_MAX])
+    return None if form is None else zlib.crc32(form.encode(errors="replace"))
+
+
+def _form(value: Any, left: list[int]) -> str | None:
+    """Return the same text for equal values of builtin types; None for other types, or more than `left` parts.
+
+    The order of a dict does not matter, because a snapshot can change it.
+    """
+    kind: Any = value.__class__
+    left[0] -= 1 + len(value) // 64 if kind in (bytes, str) else 1
+    if left[0] < 0:
+        return None
+    if kind in _PLAIN:
+        return repr(value)
+    if kind not in (dict, list, tuple) or len(value) > left[0]:
+        return None
+    forms = [_form(part, left) for part in (value.items() if kind is dict else value)]
+    texts = [form for form in forms if form is not None]
+    if len(texts) < len(forms):
+        return None
+    return f"{kind.__name__}({', '.join(sorted(texts) if kind is dict else texts)})"
+
+
+# How a node without replicated objects encodes its reports. They are notes in MessagePack, as nodes with replicated
+# objects send them, but made without msgspec, which may not be installed. They also say that the node knows no commands
+# of objects.
+
+_BEGINNING: Final = b"\x85\xa4node\xcf"
+_MIDDLE: Final = b"\xa5knows\x80\xa3new\x80\xa4asks\xc2\xa5state\xc6"
+_FRAME: Final = struct.Struct(f">{len(_BEGINNING)}sQ{len(_MIDDLE)}sI")
+
+
+def encode_report(node: int, report: bytes) -> bytes:
+    return _FRAME.pack(_BEGINNING, node, _MIDDLE, len(report)) + report
+
+
+def decode_report(note: bytes) -> tuple[int, bytes] | None:
+    """Return the node and its report; None for any other note."""
+    if len(note) < _FRAME.size:
+        return None
+    beginning, node, middle, _ = _FRAME.unpack_from(note)
+    return (node, note[_FRAME.size :]) if (beginning, middle) == (_BEGINNING, _MIDDLE) else None
+
+
+_kind = operator.attrgetter("kind")
+
+
+class ObjectsMissing(BaseException):
+    """The log holds commands of replicated objects, and this node has no objects. It must not skip them, so it stops.
+
+    This is the cause of the `FatalError`. It is a BaseException: an Exception that `apply` raises is a result, and does
+    not stop the node.
+    """
+
+
+class ComparedMachine:
+    """Stands between the core and a state machine, and compares the state with that of the other nodes.
+
+    The state machine sees only the entries of `Node.propose`. Every 20 seconds one of them is followed by a comparison.
+    """
+
+    def __init__(self, machine: StateMachine[Any]) -> None:
+        self.copies = StateComparison(encode_report)
+        self._machine = machine
+        self._apply, self._apply_batch = machine.apply, machine.apply_batch
+        self.query, self.snapshot = machine.query, machine.snapshot
+
+    def apply(self, entry: Entry) -> Any:
+        if entry.kind != APPLICATION:
+            self._receive(entry)
+            return None
+        if entry.timestamp_ns < self.copies.due_ns:
+            return self._apply(entry)
+        result = self._apply(entry)
+        self._compare(entry, result)
+        return result
+
+    def apply_batch(self, entries: Sequence[Entry]) -> Any:
+        """Apply several entries. The batch is split after each entry at which the state is compared."""
+        # Replicated time never decreases, so the last entry has the latest.
+        if entries[-1].timestamp_ns < self.copies.due_ns and set(map(_kind, entries)) == {APPLICATION}:
+            return self._apply_batch(entries)
+        results: list[Any] = []
+        begin = 0
+        for at, entry in enumerate(entries):
+            is_note = entry.kind != APPLICATION
+            if not is_note and entry.timestamp_ns < self.copies.due_ns:
+                continue
+            end = at if is_note else at + 1
+            results += self._apply_batch(entries[begin:end]) if begin < end else ()
+            begin = at + 1
+            if is_note:
+                self._receive(entry)
+                results.append(None)
+            else:
+                self._compare(entry, results[-1])
+        if begin == 0:
+            return self._apply_batch(entries)
+        return [*results, *self._apply_batch(entries[begin:])] if begin < len(entries) else results
+
+    def restore(self, data: Any) -> None:
+        self._machine.restore(data)
+        self.copies.restart()
+
+    def _compare(self, entry: Entry, result: Any) -> None:
+        self.copies.compare(entry, lambda: digests_of(self._machine, result))
+
+    def _receive(self, entry: Entry) -> None:
+        if entry.kind == OBJECT:
+            raise ObjectsMissing(
+                f"entry {entry.index} calls a replicated object, and this node was started without any: start it with "
+                "the same objects= as the other nodes"
+            )
+        report = decode_report(entry.data) if entry.kind == NOTE else None
+        if report is not None:
+            self.copies.receive(*report)
+
+
+def digests_of(machine: StateMachine[Any], result: Any) -> Digests:
+    found = {"what apply returned": content(result), "state_digest()": content(machine.state_digest())}
+    return {part: (0, digest) for part, digest in found.items() if digest is not None}

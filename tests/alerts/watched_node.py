@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import prometheus_client
 
 import aioraft
-from aioraft import _copies
+from aioraft import _state_machine
 from aioraft.prometheus import RaftCollector
 
 
@@ -49,7 +49,7 @@ async def main() -> None:
     members = {int(id): address for id, address in json.loads(sys.argv[2]).items()}
     volume, machine = Volume(), Faulty()
     shutil.disk_usage = lambda _: volume  # type: ignore[assignment, return-value]
-    _copies.PERIOD_NS = 1_000_000_000  # type: ignore[misc]
+    _state_machine.PERIOD_NS = 1_000_000_000  # type: ignore[misc]
     tls = aioraft.TLS(cert=f"{folder}/{number}.pem", key=f"{folder}/{number}.key", ca=f"{folder}/ca.pem")
     node = aioraft.Node(
         id=number,

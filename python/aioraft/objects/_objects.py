@@ -13,12 +13,11 @@ import types
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from .._copies import StateComparison
 from .._core import Entry
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, shown
 from .._pacing import OBJECT, TIME
 from .._snapshots import SnapshotData
-from .._state_machine import LOCAL_ERRORS, StateMachine, _overrides, check, has_batch, has_snapshot
+from .._state_machine import LOCAL_ERRORS, StateComparison, StateMachine, _overrides, check, has_batch, has_snapshot
 from ._caller import Caller, KnownCommands, Method, Methods
 from ._codec import decoder, encoder, head, split
 from ._replicated import UNATTACHED, Replicated

@@ -7,10 +7,10 @@ from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final, cast
 from zlib import crc32
 
-from .._copies import Digests, content
 from .._core import Entry
 from .._errors import ConfigError, shown
 from .._snapshots import _CHUNK, SnapshotData, _as_bytes, _as_iterator, _is
+from .._state_machine import Digests, content
 from ._codec import decoder, encoder, form
 from ._schema import Fields, check_fields, read_fields, write_fields
 

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft import _cli, _copies
+from aioraft import _cli
+from aioraft import _state_machine as _copies
 from aioraft._web._watch import report
 from aioraft.objects import Counter, Dict, Objects, Queue, Set, Table
 from aioraft.testing import Cluster
