@@ -22,7 +22,7 @@ from .objects._replicated import Replicated
 __all__ = ["Client", "Reader", "ask_host", "connect"]
 
 if TYPE_CHECKING:
-    from ._remote_groups import ClientGroups
+    from ._groups import ClientGroups
 
 S = TypeVar("S")
 T = TypeVar("T", bound=Replicated)
@@ -153,7 +153,7 @@ class Client(Calls[Any]):
         self._remote.has_ended = True
         try:
             if self._groups:
-                from ._remote_groups import close_all
+                from ._groups import close_all
 
                 own += await close_all([group for groups in self._groups for group in groups._connections.all_open()])
         except BaseException:  # it closes although this call is cancelled
@@ -186,7 +186,7 @@ class Client(Calls[Any]):
         `make` is the same as on the nodes, and says what `Group.state` is. Its state stays on the nodes. Another call
         with the same arguments returns the same object, with its connections. Raises `ConfigError`.
         """
-        from ._remote_groups import ClientGroups  # needed only by programs with groups
+        from ._groups import ClientGroups  # needed only by programs with groups
 
         for groups in self._groups:
             if (groups._kind, groups._make) == (kind, make):

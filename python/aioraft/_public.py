@@ -34,7 +34,7 @@ from ._errors import (
     TransferTimeoutError,
     WrongLoopError,
 )
-from ._groups import Group, Groups
+from ._groups import ClientGroups, Group, Groups
 from ._leadership import Leadership, LeadershipChanges, Leading, Term
 from ._metrics import (
     ClientMetrics,
@@ -51,7 +51,6 @@ from ._metrics import (
 )
 from ._node import Node
 from ._pacing import Commits, Data
-from ._remote_groups import ClientGroups
 from ._snapshots import SnapshotData
 from ._state_machine import StateMachine
 from ._status import GroupCounts, GroupInfo, GroupOrder, PeerState, PeerStatus, Role, Status

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, Never, Self, TypeVar, Unpack, cast, overload
 
-from .. import _calls, _client, _groups, _leadership, _node, _pacing, _remote_groups, objects
+from .. import _calls, _client, _groups, _leadership, _node, _pacing, objects
 from .._changes import ChangesMembers
 from .._config import DEFAULT_TIMEOUT, Config, Timeout
 from .._core import Entry
@@ -63,7 +63,7 @@ V = TypeVar("V")
 _Calls = _calls.Calls[Any]
 _Node = _node.Node[Any]
 _Groups = _groups.Groups[Any]
-_ClientGroups = _remote_groups.ClientGroups[Any]
+_ClientGroups = _groups.ClientGroups[Any]
 
 
 # What calls return
@@ -402,7 +402,7 @@ class Groups(Proxy, Generic[G], of=_groups.Groups):
         return bool(self._run(lambda groups: name in groups))
 
 
-class ClientGroups(Proxy, Generic[G], of=_remote_groups.ClientGroups):
+class ClientGroups(Proxy, Generic[G], of=_groups.ClientGroups):
     """As `aioraft.ClientGroups`. Made by `Client.groups`."""
 
     def open(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> Group[G]:
