@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypedDict, cast
 
 from aioraft._admin import AdminError
-from aioraft.coordination._holders import LockHolder, from_core
+from aioraft.coordination._holders import LockHolder, holder_from_core
 
 from ._command import CommandError, ExitStatus, Subcommand, columns, printable
 from ._groups import add_group_argument
@@ -63,7 +63,7 @@ def holders(arguments: argparse.Namespace, name: str) -> tuple[list[LockHolder],
     """Return who holds the lock `name`, or all locks if that is empty, and whether there may be more of them."""
     group: tuple[str, str] | None = arguments.group
     rows, is_cut = ask(arguments, lambda client, timeout: client.locks(HOLDERS, name, timeout, group), changes=False)
-    return [from_core(row) for row in rows], is_cut
+    return [holder_from_core(row) for row in rows], is_cut
 
 
 def _release(arguments: argparse.Namespace) -> ExitStatus:
@@ -142,7 +142,7 @@ def _show_clients(arguments: argparse.Namespace) -> ExitStatus:
     first, members, (rows, is_cut) = ask(arguments, _look, changes=False)
     others = [it for it in members["members"] if it["connected"] and it["id"] != first.node]
     found = [first, *_ask_others(others, connecting(arguments), arguments.timeout)]
-    clients = _put_together(found, [from_core(row) for row in rows])
+    clients = _put_together(found, [holder_from_core(row) for row in rows])
     is_cut = is_cut or any(one.is_cut for one in found)
     troubles = [f"node {one.node} does not say which clients it has: {one.trouble}" for one in found if one.trouble]
     if arguments.json:

@@ -41,7 +41,7 @@ from .._metrics import LockMetrics
 from .._pacing import Body, Slices
 from .._status import NO_LEADER
 from . import _clock
-from ._holders import from_core
+from ._holders import holder_from_core
 
 if TYPE_CHECKING:
     from .._core import Claims as Table
@@ -293,7 +293,7 @@ class Claims:
             return f": {NO_LEADER}"
         try:
             async with asyncio.timeout(_HOLDERS_TIMEOUT_S):
-                held = [str(from_core(row)) for row in await self._core.locks(_HOLDERS_NAMED, name)]
+                held = [str(holder_from_core(row)) for row in await self._core.locks(_HOLDERS_NAMED, name)]
         except (TimeoutError, RaftError):
             return ", and no node has answered who holds it"
         return f": held by {' and '.join(held)}" if held else ""

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
-from ._coordinates import Coordinates
 from ._holders import DEFAULT_TTL
 from ._lock import Lock
+
+if TYPE_CHECKING:
+    from .._calls import Coordinates
 
 __all__ = ["DistributedLock", "LeaderElection", "LeaderTask", "LeadershipChecker"]
 

@@ -20,7 +20,7 @@ __all__ = [
     "check_seconds",
     "check_ttl",
     "default_note",
-    "from_core",
+    "holder_from_core",
 ]
 
 _CLIENTS: Final = 1 << 63
@@ -62,7 +62,7 @@ class LockHolder:
         return f"{self.who}{why}" + ("" if self.held_s is None else f" for {self.held_s:.3g} s")
 
 
-def from_core(held: tuple[str, int, int, int | None, int, str]) -> LockHolder:
+def holder_from_core(held: tuple[str, int, int, int | None, int, str]) -> LockHolder:
     key, holder, token, held_ns, waiting, note = held
     kind, _, name = key.partition(":")
     held_s = None if held_ns is None else held_ns / 1e9
