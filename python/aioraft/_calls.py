@@ -46,8 +46,15 @@ from ._pacing import (
 )
 from ._state_machine import StateMachine
 from ._status import Status, from_core, why_no_leader
-from .coordination._claims import Claims
-from .coordination._holders import DEFAULT_TTL, LockHolder, check_name, check_seconds, check_ttl, holder_from_core
+from .coordination._holders import (
+    DEFAULT_TTL,
+    Claims,
+    LockHolder,
+    check_name,
+    check_seconds,
+    check_ttl,
+    holder_from_core,
+)
 from .coordination._lock import Election, Lock
 from .coordination._timer import Cron, Interval, Missed, Schedule, Timer
 from .objects._objects import Objects

@@ -1,18 +1,61 @@
-"""`LockHolder`: who holds which lock. Also the default lease of locks, and the checks of their arguments."""
+"""Who holds which lock: `Claims`, the locks that this node holds or waits for, and how long it may rely on them;
+`LockHolder`, a row of the cluster's table.
+
+The table of locks is replicated state. A *claim* in it is a node's lock, or its place in line. It expires when
+replicated time has advanced by its time to live (`ttl`) since the last `acquire` or `renew` of its node, as stamped by
+the leader.
+
+The node does not know this timestamp. It measures on its own clock, from *before* it sent the last applied command. It
+subtracts a margin for clock drift, and the last part of the lease, in which the body under the lock can end. So, while
+its event loop runs, it treats a lock as lost before another node can get it (rule L1 in docs/internals.md).
+
+If a virtual machine is suspended or moved, its clock may stop, too. Once the node has caught up with the log, the table
+shows the loss. So locks that are held for longer are also watched there.
+
+A process may hold tens of thousands of locks. Only work that concerns all of them iterates over all, in `Slices`.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import bisect
 import contextlib
+import contextvars
 import dataclasses
 import functools
+import itertools
+import logging
+import math
 import os
 import socket
-from typing import Any, Final
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final
 
-from .._errors import ConfigError, shown
+from .._errors import (
+    AppliedWithoutResultError,
+    ConfigError,
+    LockLostError,
+    LockTimeoutError,
+    NodeClosedError,
+    NotCommittedError,
+    OutcomeUnknownError,
+    RaftError,
+    shown,
+)
+from .._metrics import LockMetrics
+from .._pacing import Body, Slices
+from .._status import NO_LEADER
+from . import _clock
+
+if TYPE_CHECKING:
+    from .._core import Claims as Table
+    from .._core import Core
 
 __all__ = [
     "DEFAULT_TTL",
+    "Claim",
+    "Claims",
     "LockHolder",
     "check_name",
     "check_note",
@@ -22,6 +65,542 @@ __all__ = [
     "default_note",
     "holder_from_core",
 ]
+
+_log = logging.getLogger("aioraft.locks")
+
+# The longest pause between two checks of the clock: timers of the event loop stop while the machine sleeps.
+_CHECK_INTERVAL_S: Final = 0.25
+_CHECKS_PER_TTL: Final = 20
+# The expected delay of this event loop (`_delay_s`) decays by this factor at each check: to half in ten seconds.
+_DELAY_KEPT: Final = 0.983
+# The share of `ttl` that must be left when a body begins, or the lock could be lost before the next renewal. Each
+# renewal for which a claim waits halves this share, so that a body does begin even if all renewals are slow.
+_LEFT_AT_FIRST: Final = 0.35
+# A renewal that was sent longer ago may be lost with its connection: a claim that needs one soon sends another.
+_SHARED_FOR_S: Final = 0.01
+
+# How many holders of a lock an error names, and how long it may take to ask for them.
+_HOLDERS_NAMED: Final = 3
+_HOLDERS_TIMEOUT_S: Final = 0.25
+
+# The largest error of a clock's speed. `_clock.steady` is not slewed, and quartz clocks are more exact than this.
+_DRIFT: Final = 0.002
+# The last part of the time to live. The cancelled body ends in it, before another node can hold the lock.
+_LAST_PART: Final = 0.1
+
+
+class Lease:
+    """The lease of all claims with the same time to live. They expire together, and are renewed together."""
+
+    def __init__(self, leases: Leases, ttl: float) -> None:
+        """`ttl` is in seconds."""
+        self._leases = leases
+        self.ttl = ttl
+        self.length_s = ttl * (1 - 2 * _DRIFT - _LAST_PART)
+        self.claims: dict[int, Claim] = {}
+        """The claims in the cluster's table, by their numbers."""
+        self.has_run_out = False
+        """Whether the lease has expired. It is not renewed then: claims that are still in the cluster's table move to a
+        new lease."""
+
+    def seconds_left(self) -> float:
+        """Return how long the lease still lasts. May be called from any thread."""
+        return 0.0 if self.has_run_out else self._leases.renewed_at + self.length_s - _clock.steady()
+
+
+class Leases:
+    """The leases of one node, one for each time to live. So a renewal costs the same for any number of claims."""
+
+    def __init__(self) -> None:
+        self.renewed_at = 0.0
+        """When the newest applied command was sent. That command has renewed all claims of this node."""
+        self._running: dict[float, Lease] = {}
+        self._ttls: list[float] = []  # the keys of `_running`, ascending
+
+    def of(self, ttl: float) -> Lease:
+        """Return the running lease of this `ttl`, or a new one."""
+        lease = self._running.get(ttl)
+        if lease is None:
+            lease = self._running[ttl] = Lease(self, ttl)
+            bisect.insort(self._ttls, ttl)
+        return lease
+
+    def leave(self, lease: Lease, claim: Claim) -> None:
+        lease.claims.pop(claim.number, None)
+        if not lease.claims and self._running.get(lease.ttl) is lease:
+            del self._running[lease.ttl], self._ttls[bisect.bisect_left(self._ttls, lease.ttl)]
+
+    @property
+    def shortest_ttl(self) -> float | None:
+        return self._ttls[0] if self._ttls else None
+
+    def run_out(self) -> list[Lease]:
+        over: list[Lease] = []
+        while self._ttls and self._running[self._ttls[0]].seconds_left() <= 0:
+            over.append(self._running.pop(self._ttls.pop(0)))
+            over[-1].has_run_out = True
+        return over
+
+    def extend(self, sent_at: float) -> list[Lease]:
+        """Extend the leases, because a command that was sent at `sent_at` has renewed every claim in the cluster's
+        table.
+
+        Leases that had expired before are returned, and not extended: their claims may have left the table.
+        """
+        over = self.run_out()
+        self.renewed_at = max(self.renewed_at, sent_at)
+        return over
+
+
+class Claim:
+    """A node's place in line for a lock. Once it has a token, it is the lock itself."""
+
+    def __init__(self, claims: Claims, what: str, number: int, ttl: float, note: str) -> None:
+        """`what` names the lock in messages, and `note` its holder; `ttl` is in seconds."""
+        self._claims = claims
+        self.what = what
+        self.note = note
+        self.number = number
+        self.ttl = ttl
+        self.asked_at = 0.0
+        self.lease: Lease | None = None  # None until the claim is known to be in the cluster's table
+        self.token = 0  # 0 while it waits
+        self.held_at = 0.0
+        self.body: Body | None = None
+        """The body under the lock, if it is an `async with`."""
+        self.on_lost: Callable[[], None] | None = None
+        """Called by the event loop when the lock is lost. Set it before the first await after `Claims.acquire`."""
+        self.is_wanted = True
+        self.releasing: asyncio.Future[None] | None = None
+        """Its release, once that was sent."""
+        self.is_idle = False
+        """Whether no body runs under it, so that its loss does not count."""
+        self.cause = ""
+        """Why it was lost, as the end of a message, if this process was the cause."""
+        self._is_lost = False
+        self._watching: asyncio.Future[None] | None = None
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether it was lost before its release. May be read from any thread, and is correct even while the event loop
+        is blocked.
+        """
+        return self._is_lost or (self.is_wanted and self.token != 0 and self.seconds_left() <= 0)
+
+    def seconds_left(self) -> float:
+        return 0.0 if self.lease is None else self.lease.seconds_left()
+
+    def lose(self) -> None:
+        """Mark it as lost, and call `on_lost`, once."""
+        if self.is_wanted and not self._is_lost:
+            self._count_lost()
+            if self.on_lost is not None:
+                self.on_lost()
+
+    def _count_lost(self) -> None:
+        self._is_lost = True
+        self.cause = self._claims.stall(self.ttl)
+        if not self.is_idle:
+            self._claims.count_lost(self.what, self.cause)
+
+    def give_up(self) -> None:
+        """Release it, and mark it as lost without counting the loss."""
+        self._is_lost = True
+        self._claims.drop(self)
+
+    def watch(self) -> None:
+        """Watch the claim in the cluster's table until it is released. May be called again."""
+        if self._watching is None and self.is_wanted:
+            with contextlib.suppress(RaftError):  # the node has ended, which `Claims` handles
+                self._watching = self._claims.table.wait_lost(self.number)
+                self._watching.add_done_callback(self._watched)
+
+    def _watched(self, watching: asyncio.Future[None]) -> None:
+        if not _is_applied(watching):
+            self.lose()
+
+    async def release(self) -> None:
+        """Release it, and wait until this node has applied that, but no longer than the lease lasts.
+
+        Cancelling stops the waiting, not the release.
+        """
+        seconds_left = 0.0 if self.is_lost else self.seconds_left()
+        releasing = self._claims.drop(self)
+        if releasing is not None and seconds_left > 0:
+            with contextlib.suppress(TimeoutError, RaftError):
+                async with asyncio.timeout(seconds_left):
+                    await releasing
+
+    def settle(self) -> None:
+        """Mark it as released: later losses do not count."""
+        if self.is_lost and not self._is_lost:  # it was lost while the event loop was blocked
+            self._count_lost()
+        self.is_wanted = False
+        if self._watching is not None:
+            self._watching.cancel()
+
+
+class Claims:
+    """All claims of one node: acquires them, renews them together, and detects lost ones."""
+
+    def __init__(self, core: Core, table: Table, answer_timeout: float | None, session_ttl: float = math.inf) -> None:
+        """`answer_timeout`, in seconds, limits calls that do not wait in line.
+
+        The claims of a client end with its session, which expires after `session_ttl` without contact to the cluster.
+        """
+        self.table = table
+        self._core = core
+        self._answer_timeout = answer_timeout
+        self._session_ttl = session_ttl
+        self.loop = asyncio.get_running_loop()
+        self._slices = Slices(self.loop)
+        self._losses = Slices(self.loop)  # separate, so that losses never wait for other work (rule L1)
+        self._numbers = itertools.count(1)
+        self._claims: dict[int, Claim] = {}
+        self._held = 0  # how many of `_claims` have their lock
+        self._lost = 0  # how many locks were lost since the start
+        self._empty = asyncio.Event()  # set when `_claims` becomes empty
+        self._is_closing = False
+        self._leases = Leases()
+        self._unrenewed: OrderedDict[int, Claim] = OrderedDict()  # held; in the order of `held_at`
+        self._renewing: asyncio.Future[None] | None = None
+        self._renewal_sent_at = 0.0
+        self._awaiting_renewal: list[asyncio.Future[None]] = []
+        self._watching: dict[tuple[str, int], asyncio.Future[list[tuple[int, int]]]] = {}
+        self._next_check: asyncio.TimerHandle | None = None
+        self._checked_ttl = 0.0  # the shortest `ttl` at the last check
+        self._check_at = math.inf  # when the next check is due
+        self._delay_s = 0.0
+        """By how much timers of this event loop are late. On a busy machine it can be several seconds."""
+        self._late_s = 0.0  # the same, at the last check only
+        self._watch_node()
+
+    async def acquire(
+        self, what: str, name: str, permits: int, ttl: float, timeout: float | None, note: str = ""
+    ) -> Claim:
+        """Wait in line for `name` until this claim is one of at most `permits` holders.
+
+        If the call fails or is cancelled, no claim is left. `what` names the lock in messages, `note` its holder.
+        Raises `LockTimeoutError`.
+        """
+        limit = asyncio.timeout(self._answer_timeout if timeout == 0 else timeout)
+        claim = self._new_claim(what, ttl, note)
+        try:
+            async with limit:
+                while not self._is_closing:
+                    # The claim may expire while it waits, if this loop is blocked. Then wait again, at the end of the
+                    # line.
+                    with contextlib.suppress(LockLostError):
+                        return await self._acquire(claim, name, permits, may_wait=timeout != 0)
+                    claim = self._new_claim(what, ttl, note)
+        except TimeoutError as error:
+            if timeout == 0 and limit.expired():
+                raise LockTimeoutError(
+                    f"{what} was not acquired: the cluster has not answered within {self._answer_timeout:g} s"
+                ) from error
+            if claim.releasing is not None:  # until then, it could get the lock, which would seem to be held
+                await asyncio.wait([claim.releasing], timeout=_HOLDERS_TIMEOUT_S)
+            reason = await self._reason(name)
+            raise LockTimeoutError(f"{what} was not acquired in {timeout:g} s{reason}") from error
+        raise NodeClosedError(f"{what} was not acquired: this node is closed", False)
+
+    async def _reason(self, name: str) -> str:
+        """Return why a lock was not acquired, as part of an error message: its holders, if they are known in time."""
+        if self._core.leadership[2] is None:
+            return f": {NO_LEADER}"
+        try:
+            async with asyncio.timeout(_HOLDERS_TIMEOUT_S):
+                held = [str(holder_from_core(row)) for row in await self._core.locks(_HOLDERS_NAMED, name)]
+        except (TimeoutError, RaftError):
+            return ", and no node has answered who holds it"
+        return f": held by {' and '.join(held)}" if held else ""
+
+    def _new_claim(self, what: str, ttl: float, note: str) -> Claim:
+        return Claim(self, what, next(self._numbers), min(ttl, self._session_ttl), note)
+
+    async def _acquire(self, claim: Claim, name: str, permits: int, *, may_wait: bool) -> Claim:
+        outcome: asyncio.Future[int] = self.loop.create_future()
+        self._ask(claim, name, permits, outcome)
+        try:
+            token = await outcome
+            if not token and not may_wait:
+                raise TimeoutError
+            enough_s = max(claim.ttl * _LEFT_AT_FIRST, min(self._delay_s, claim.ttl / 2))
+            while not token or claim.seconds_left() <= enough_s:
+                if token:
+                    # The claim may have expired meanwhile. A renewal extends every claim that is still in the table.
+                    await self._next_renewal()
+                    self._enter(claim)
+                    enough_s /= 2
+                token = await self.table.wait_granted(claim.number)
+            if self._is_closing:
+                raise LockLostError("this node is closed")
+        except BaseException:
+            self.drop(claim)
+            raise
+        claim.token, claim.held_at = token, _clock.steady()
+        self._held += 1
+        self._unrenewed[claim.number] = claim
+        return claim
+
+    async def wait_holders(self, name: str, seen: int | None) -> list[tuple[int, int]]:
+        """Return the holders of `name` and their tokens, once the token is not `seen` (0: no holder; None: do not
+        wait).
+
+        Cancelling a call does not end the watch in the core. The next call with the same arguments continues it.
+        """
+        if seen is None:
+            return await self.table.wait_holders(name, None)
+        watching = self._watching.get((name, seen))
+        if watching is None:
+            watching = self.table.wait_holders(name, [seen] if seen else [])
+            self._watching[name, seen] = watching
+            watching.add_done_callback(functools.partial(self._watched, (name, seen)))
+        return await asyncio.shield(watching)
+
+    def _watched(self, what: tuple[str, int], watching: asyncio.Future[Any]) -> None:
+        del self._watching[what]
+        _is_applied(watching)
+
+    def drop(self, claim: Claim) -> asyncio.Future[None] | None:
+        """Release a claim without waiting for the result. May be called again."""
+        claim.settle()
+        if self._claims.pop(claim.number, None) is None:
+            return None  # its `acquire` is under way, or it was dropped before
+        self._unrenewed.pop(claim.number, None)
+        self._held -= claim.token != 0
+        if claim.lease is not None:
+            self._leases.leave(claim.lease, claim)
+        if not self._claims:
+            self._empty.set()
+        return self._release(claim)
+
+    def give_up_own(self) -> list[str]:
+        """Release the locks of the current task, which is about to close the node, and return their names.
+
+        The task is not cancelled, since that would interrupt the closing.
+        """
+        if self._core.stopped is not None:  # raises in another event loop, before anything changes
+            return []
+        task = asyncio.current_task()
+        own = [claim for claim in self._claims.values() if claim.body is not None and claim.body.task is task]
+        for claim in own:
+            claim.give_up()
+        return [claim.what for claim in own]
+
+    async def close(self, seconds: float) -> None:
+        """Mark all locks as lost, and wait until their bodies have ended, for `seconds` at most."""
+        if self._core.stopped is not None:  # raises in another event loop, before anything changes
+            return
+        self._is_closing = True
+        claims = list(self._claims.values())
+        self._slices.add(claim.lose if claim.token else functools.partial(self.drop, claim) for claim in claims)
+        if self._claims:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await self._empty.wait()
+
+    def keep(self) -> None:
+        """Let locks under which work goes on expire. Otherwise they are free as soon as a client has closed."""
+        if self._claims and self._core.stopped is None:
+            self.table.keep_session()
+
+    def metrics(self) -> LockMetrics:
+        """Return the counts of locks. May be called from any thread."""
+        held = self._held
+        return LockMetrics(held=held, waiting=max(0, len(self._claims) - held), lost=self._lost)
+
+    def clock_ahead_ns(self) -> int:
+        """Return how far this machine's date is ahead of the cluster's."""
+        ahead_ns: int = self._core.status()["clock_ahead_ns"]
+        return ahead_ns
+
+    def stall(self, ttl: float) -> str:
+        """Return that this event loop did not run, if that explains the loss of a lock with this `ttl` just now."""
+        still_s = max(self._late_s, _clock.steady() - self._check_at)
+        if still_s < ttl / 2:
+            return ""
+        return f": the event loop did not run for {still_s:.3g} s; call what blocks it in a thread (asyncio.to_thread)"
+
+    def count_lost(self, what: str, cause: str) -> None:
+        """Count and log a lock that was lost while its body ran. Locks of a closing node do not count."""
+        if not self._is_closing:
+            self._lost += 1
+            fields = {"node": self._core.status()["id"], "lock": what}
+            _log.warning("%s is lost, and the body under it is cancelled%s", what, cause, extra={"aioraft": fields})
+
+    # Commands for the cluster's table
+
+    def _ask(self, claim: Claim, name: str, permits: int, outcome: asyncio.Future[int]) -> None:
+        """Send `acquire`; `outcome` receives the token, or 0 while the claim waits. May be repeated with the same
+        number.
+        """
+        claim.asked_at = _clock.steady()
+        answer = self.table.acquire(name, claim.number, permits, claim.ttl, claim.note)
+        answer.add_done_callback(functools.partial(self._answered, claim, name, permits, outcome))
+
+    def _answered(
+        self, claim: Claim, name: str, permits: int, outcome: asyncio.Future[int], answer: asyncio.Future[int]
+    ) -> None:
+        if answer.cancelled():  # because the event loop has ended
+            return
+        error = answer.exception()
+        if error is None or isinstance(error, AppliedWithoutResultError):
+            self._extend(claim.asked_at)
+        if isinstance(error, OutcomeUnknownError):  # the release makes sure that no claim is left
+            error = NotCommittedError(f"{claim.what} was not acquired: {error}")
+            self._release(claim)
+        if not claim.is_wanted:
+            self._release(claim)  # not earlier: concurrent commands may be applied in any order
+            return
+        if isinstance(error, AppliedWithoutResultError):
+            # The result was lost, for example because the node to which a client was connected has failed. Repeating
+            # the command for the same claim returns the current state of the lock.
+            try:
+                return self._ask(claim, name, permits, outcome)
+            except RaftError as ended:
+                error = ended
+        if error is None:
+            self._claims[claim.number] = claim
+            self._empty.clear()
+            self._enter(claim)
+            if claim.lease is not None and _clock.steady() > claim.asked_at + claim.lease.length_s:
+                # The claim may have expired before the newest renewal, whose answer can overtake this one.
+                self._leases.leave(claim.lease, claim)
+                claim.lease = None
+        if not outcome.done():
+            if error is None:
+                outcome.set_result(answer.result())
+            else:
+                outcome.set_exception(error)
+
+    def _release(self, claim: Claim) -> asyncio.Future[None] | None:
+        try:
+            claim.releasing = self.table.release(claim.number)
+        except RaftError:
+            return None  # the node has ended: the claim expires, or ends at the next start of the node
+        claim.releasing.add_done_callback(_is_applied)
+        return claim.releasing
+
+    # Leases
+
+    def _enter(self, claim: Claim) -> None:
+        """Add the claim to the lease of its `ttl`, which counts from the newest command known to be applied."""
+        if not claim.is_wanted:
+            return  # the node closes
+        if claim.lease is not None:
+            self._leases.leave(claim.lease, claim)
+        claim.lease = self._leases.of(claim.ttl)
+        claim.lease.claims[claim.number] = claim
+        if self._next_check is None or claim.ttl < self._checked_ttl:
+            self._checked_ttl = claim.ttl
+            self._check()
+
+    def _check(self) -> None:
+        """Mark expired leases as lost, and renew the others. Repeated while there are claims."""
+        if self._next_check is not None:
+            self._next_check.cancel()
+            self._next_check = None
+        now = _clock.steady()
+        self._late_s = now - self._check_at
+        self._delay_s = max(self._delay_s * _DELAY_KEPT, self._late_s)
+        self._lose(self._leases.run_out())
+        shortest_ttl = self._leases.shortest_ttl
+        if len(self._claims) > self._held:
+            # Renewals keep the places of waiting claims, even after their lease has expired on this node.
+            shortest_ttl = min(shortest_ttl or math.inf, self._checked_ttl)
+        if shortest_ttl is None:
+            self._check_at = math.inf
+            return
+        if self._unrenewed:
+            self._slices.add(self._renewed_since())
+        if now >= self._renewal_due_at(shortest_ttl):
+            with contextlib.suppress(RaftError):  # the node has ended, which `_watch_node` handles
+                self._renew()
+        self._checked_ttl = shortest_ttl
+        pause_s = min(_CHECK_INTERVAL_S, shortest_ttl / _CHECKS_PER_TTL)
+        self._check_at = now + pause_s
+        # Without the context of the task that has acquired the first lock: losses of all locks are logged from here.
+        self._next_check = self.loop.call_later(pause_s, self._check, context=contextvars.Context())
+
+    def _renewal_due_at(self, shortest_ttl: float) -> float:
+        """Return when to renew: a third of the `ttl` after the newest applied command, or sooner if this event loop
+        runs late.
+
+        Without an answer, the pause before each further renewal doubles, so that few of them are sent during an outage.
+        """
+        renewed_at = self._leases.renewed_at
+        pause_s = max(shortest_ttl / 3 - self._delay_s, shortest_ttl / _CHECKS_PER_TTL)
+        return renewed_at + max(pause_s, 2 * (self._renewal_sent_at - renewed_at))
+
+    def _renewed_since(self) -> Iterator[Callable[[], None]]:
+        """Yield the jobs that watch claims which were renewed since they got their lock. Short locks need no watch."""
+        while self._unrenewed:
+            claim = next(iter(self._unrenewed.values()))
+            if claim.held_at >= self._leases.renewed_at:
+                return
+            del self._unrenewed[claim.number]
+            yield claim.watch
+
+    def _renew(self) -> None:
+        self._renewal_sent_at = sent_at = _clock.steady()
+        self._renewing = self.table.renew()
+        self._renewing.add_done_callback(functools.partial(self._renewed, sent_at))
+
+    def _renewed(self, sent_at: float, renewing: asyncio.Future[None]) -> None:
+        if self._renewing is renewing:
+            self._renewing = None
+        if _is_applied(renewing):
+            self._extend(sent_at)
+        waiting, self._awaiting_renewal = self._awaiting_renewal, []
+        self._slices.add(functools.partial(_wake, waiter) for waiter in waiting)
+
+    async def _next_renewal(self) -> None:
+        """Wait for the next renewal. All claims that need one at this time share it."""
+        if self._renewing is None or _clock.steady() > self._renewal_sent_at + _SHARED_FOR_S:
+            self._renew()
+        waiter: asyncio.Future[None] = self.loop.create_future()
+        self._awaiting_renewal.append(waiter)
+        await waiter
+
+    def _extend(self, sent_at: float) -> None:
+        """Extend the leases: a command sent at `sent_at` is applied, and has renewed every claim that
+        was in the table.
+        """
+        self._lose(self._leases.extend(sent_at))
+
+    def _lose(self, over: Iterable[Lease]) -> None:
+        """Mark the held claims of these leases as lost. For waiting claims, the table decides."""
+        for lease in over:
+            self._losses.add(_held_under(lease))
+
+    def _watch_node(self, change: asyncio.Future[None] | None = None) -> None:
+        """Mark all locks as lost when the node ends: its next start, in another process, releases them."""
+        if change is None or _is_applied(change):
+            with contextlib.suppress(RaftError):
+                self._core.wait_leadership(self._core.leadership[0]).add_done_callback(self._watch_node)
+                return
+        self._slices.add([claim.lose for claim in self._claims.values() if claim.token])
+
+
+def _held_under(lease: Lease) -> Iterator[Callable[[], None]]:
+    while lease.claims:
+        _, claim = lease.claims.popitem()
+        if claim.token and claim.lease is lease:
+            yield claim.lose
+
+
+def _wake(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
+        waiter.set_result(None)
+
+
+def _is_applied(future: asyncio.Future[Any]) -> bool:
+    """Whether a command was applied. This retrieves its exception, so that asyncio does not report it."""
+    return not future.cancelled() and (
+        future.exception() is None or isinstance(future.exception(), AppliedWithoutResultError)
+    )
+
 
 _CLIENTS: Final = 1 << 63
 """The lowest id of a client."""

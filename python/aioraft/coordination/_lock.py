@@ -10,8 +10,7 @@ from types import TracebackType
 from .._config import check_timeout
 from .._errors import LockLostError, NodeClosedError
 from .._pacing import Body, paced_calls, paced_iterator
-from ._claims import Claim, Claims
-from ._holders import check_name, check_note, check_permits, check_ttl
+from ._holders import Claim, Claims, check_name, check_note, check_permits, check_ttl
 
 __all__ = [
     "Election",

@@ -27,9 +27,8 @@ from .._errors import (
     shown,
 )
 from .._pacing import Body, paced_calls
-from ._claims import Claim, Claims
 from ._clock import steady_ns
-from ._holders import default_note
+from ._holders import Claim, Claims, default_note
 
 __all__ = ["Cron", "Interval", "Missed", "Schedule", "Tick", "Timer"]
 

@@ -1,4 +1,4 @@
-"""aioraft.coordination._claims: for how long a node believes in what it holds, by a clock and a core that are moved by hand.
+"""aioraft.coordination._holders: for how long a node believes in what it holds, by a clock and a core that are moved by hand.
 
 Tests rule L1 of docs/internals.md.
 """
@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 import aioraft
-from aioraft.coordination import _claims, _clock
-from aioraft.coordination._claims import Claim, Claims
+from aioraft.coordination import _clock, _holders
+from aioraft.coordination._holders import Claim, Claims
 from aioraft.coordination._timer import Interval, Timer
 from stub_core import StubCore, settle
 
@@ -432,7 +432,7 @@ class Turns:
 async def test_the_work_for_fifty_thousand_locks_is_done_in_small_pieces(
     clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_claims._log, "disabled", True)  # a line for each of them is not what is measured
+    monkeypatch.setattr(_holders._log, "disabled", True)  # a line for each of them is not what is measured
     core = ManyCore()
     claims = Claims(core.as_core(), core.as_table(), None)
     many = 50_000
