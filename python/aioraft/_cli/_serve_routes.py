@@ -13,8 +13,8 @@ from aiohttp import web
 
 import aioraft
 from aioraft.objects import Counter, Dict, Job, List, Queue, Replicated, Set
-from aioraft.objects._codec import plain_types
 from aioraft.objects._schema import Signature
+from aioraft.objects._values import plain_types
 
 from ._json_lines import to_json
 from ._serve_settings import KEYS

@@ -20,7 +20,7 @@ from ._queue import Job, Queue
 from ._ready_made import Counter, List, Map, Set
 from ._replicated import Replicated
 from ._schema import Local
-from ._table import Table
+from ._values import Table
 from ._waiting import Deadlines, Update, Waiters, Watch
 
 __all__ = [

@@ -17,8 +17,8 @@ from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._errors import FatalError, NodeClosedError, Outcome, ProposalTimeoutError, ProposalTooLargeError
 from .._pacing import NOTE, OBJECT, Deadline, paced_call, pause_after_refusals, wait_for_room
 from .._status import why_no_leader
-from ._codec import decoder, encoder, head
 from ._schema import InitialFields
+from ._values import decoder, encoder, head
 
 if TYPE_CHECKING:
     from collections.abc import Container

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol
 from .._config import DEFAULT_TIMEOUT, Timeout
 from .._errors import ConfigError, shown
 from .._pacing import refuse
-from ._codec import ObjectCommand, head
+from ._values import ObjectCommand, head
 
 if TYPE_CHECKING:
     from ..sync import _objects as blocking

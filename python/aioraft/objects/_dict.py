@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, TypeVar
 from ._commands import command, query
 from ._replicated import Replicated
 from ._schema import Local
-from ._table import Table
+from ._values import Table
 from ._waiting import GONE, Changes, Deadlines, RemoteChanges, Update, Watch
 
 __all__ = ["Dict"]

@@ -14,7 +14,7 @@ from .._status import NO_LEADER
 from ._commands import command, query
 from ._replicated import Replicated
 from ._schema import Local
-from ._table import Table
+from ._values import Table
 from ._waiting import Deadlines, Waiters
 
 __all__ = ["Job", "Queue"]

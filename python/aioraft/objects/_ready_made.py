@@ -7,10 +7,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Generic, TypeVar, cast
 
-from ._codec import encoder
 from ._commands import command, query
 from ._replicated import Replicated
-from ._table import Table
+from ._values import Table, encoder
 
 __all__ = ["Counter", "List", "Map", "Set"]
 

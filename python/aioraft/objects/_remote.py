@@ -23,9 +23,9 @@ from .._errors import (
 from .._outcomes import answer_of
 from .._pacing import OBJECT, Deadline, paced_call, wait_for_room
 from ._caller import CHECK_AGAIN_S, not_sent, unknown
-from ._codec import head
 from ._objects import ask_admission, ask_query, check_object_name, check_objects, check_target, read_admission
 from ._schema import schema_of
+from ._values import head
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

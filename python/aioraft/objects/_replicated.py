@@ -9,7 +9,7 @@ from .._config import Timeout
 from .._core import Entry
 from .._errors import ConfigError, NodeClosedError, RaftError, shown
 from ._schema import Schema, schema_of
-from ._table import changed_outside
+from ._values import changed_outside
 
 if TYPE_CHECKING:
     import asyncio

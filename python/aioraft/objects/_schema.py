@@ -11,9 +11,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Generic, TypeAlias, TypeVar, cast
 
 from .._errors import ConfigError, kind_of
-from ._codec import ARGUMENT_LEVELS_MAX, check, decoder, encoder, plain_types, writer
 from ._commands import Command, Query
-from ._table import Table, changed_outside
+from ._values import ARGUMENT_LEVELS_MAX, Table, changed_outside, check, decoder, encoder, plain_types, writer
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -11,8 +11,8 @@ from .._core import Entry
 from .._errors import ConfigError, shown
 from .._snapshots import _CHUNK, SnapshotData, _as_bytes, _as_iterator, _is
 from .._state_machine import Digests, content
-from ._codec import decoder, encoder, form
 from ._schema import Fields, check_fields, read_fields, write_fields
+from ._values import decoder, encoder, form
 
 if TYPE_CHECKING:
     from .._state_machine import StateMachine

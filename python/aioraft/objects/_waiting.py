@@ -21,7 +21,7 @@ from .._pacing import paced_call
 if TYPE_CHECKING:
     from ._remote import Remote
     from ._replicated import Replicated
-    from ._table import Table
+    from ._values import Table
 
 __all__ = [
     "GONE",

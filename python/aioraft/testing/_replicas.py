@@ -15,8 +15,8 @@ from .._core import Entry
 from .._pacing import APPLICATION, OBJECT, TIME
 from .._snapshots import _as_bytes, _as_iterator
 from .._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot
-from ..objects._codec import ObjectCommand
 from ..objects._objects import Objects
+from ..objects._values import ObjectCommand
 from ._surroundings import Clock, Clocks, reorder_sets
 
 __all__ = ["Disagreement", "Judge", "Record", "Replica", "as_command", "check_snapshots", "digest"]

@@ -17,7 +17,7 @@ import pytest
 import aioraft
 from aioraft._pacing import OBJECT
 from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table, _schema
-from aioraft.objects._codec import head
+from aioraft.objects._values import head
 from machines import Adder, Kept
 from replicas import Replicas, alone, snapshot
 
