@@ -13,7 +13,7 @@ from aiohttp import web
 
 import aioraft
 from aioraft.objects import Counter, Dict, Job, List, Queue, Replicated, Set
-from aioraft.objects._schema import Signature
+from aioraft.objects._replicated import Signature
 from aioraft.objects._values import plain_types
 
 from ._json_lines import to_json

@@ -7,9 +7,7 @@ from collections.abc import Iterator
 from itertools import islice, repeat
 from typing import Any, Final, Generic, TypeVar
 
-from ._commands import command, query
-from ._replicated import Replicated
-from ._schema import Local
+from ._replicated import Local, Replicated, command, query
 from ._values import Table
 from ._waiting import GONE, Changes, Deadlines, RemoteChanges, Update, Watch
 

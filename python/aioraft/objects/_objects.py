@@ -19,8 +19,7 @@ from .._pacing import OBJECT, TIME
 from .._snapshots import SnapshotData
 from .._state_machine import LOCAL_ERRORS, StateComparison, StateMachine, _overrides, check, has_batch, has_snapshot
 from ._caller import Caller, KnownCommands, Method, Methods
-from ._replicated import UNATTACHED, Replicated
-from ._schema import InitialFields, read_fields, write_fields
+from ._replicated import UNATTACHED, InitialFields, Replicated, read_fields, write_fields
 from ._snapshot import State, digests_of
 from ._values import decoder, encoder, head, split
 

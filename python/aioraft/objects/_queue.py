@@ -11,9 +11,7 @@ from .._config import check_timeout
 from .._errors import RaftError, ReadTimeoutError
 from .._pacing import Deadline
 from .._status import NO_LEADER
-from ._commands import command, query
-from ._replicated import Replicated
-from ._schema import Local
+from ._replicated import Local, Replicated, command, query
 from ._values import Table
 from ._waiting import Deadlines, Waiters
 

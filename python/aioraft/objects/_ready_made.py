@@ -7,8 +7,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Generic, TypeVar, cast
 
-from ._commands import command, query
-from ._replicated import Replicated
+from ._replicated import Replicated, command, query
 from ._values import Table, encoder
 
 __all__ = ["Counter", "List", "Map", "Set"]

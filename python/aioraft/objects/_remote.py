@@ -24,7 +24,7 @@ from .._outcomes import answer_of
 from .._pacing import OBJECT, Deadline, paced_call, wait_for_room
 from ._caller import CHECK_AGAIN_S, not_sent, unknown
 from ._objects import ask_admission, ask_query, check_object_name, check_objects, check_target, read_admission
-from ._schema import schema_of
+from ._replicated import schema_of
 from ._values import head
 
 if TYPE_CHECKING:
@@ -32,8 +32,7 @@ if TYPE_CHECKING:
 
     from .._config import Config
     from .._core import Core
-    from ._replicated import Replicated
-    from ._schema import Signature
+    from ._replicated import Replicated, Signature
 
 __all__ = ["Poll", "Remote"]
 

@@ -11,14 +11,13 @@ from .._core import Entry
 from .._errors import ConfigError, shown
 from .._snapshots import _CHUNK, SnapshotData, _as_bytes, _as_iterator, _is
 from .._state_machine import Digests, content
-from ._schema import Fields, check_fields, read_fields, write_fields
+from ._replicated import Fields, check_fields, read_fields, write_fields
 from ._values import decoder, encoder, form
 
 if TYPE_CHECKING:
     from .._state_machine import StateMachine
     from ._caller import KnownCommands
-    from ._replicated import Replicated
-    from ._schema import Fields
+    from ._replicated import Fields, Replicated
 
 __all__ = ["State", "digests_of"]
 

@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, Never, ParamSpec, Protocol, Self
 from .. import objects
 from .._config import Timeout
 from .._errors import ConfigError, shown
-from ..objects._replicated import Replicated
-from ..objects._schema import fill_in
+from ..objects._replicated import Replicated, fill_in
 from ._wrapping import WAIT_S, PerProcess, Proxy, Steps, wrapped
 
 if TYPE_CHECKING:

@@ -16,7 +16,8 @@ import pytest
 
 import aioraft
 from aioraft._pacing import OBJECT
-from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table, _schema
+from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table
+from aioraft.objects import _replicated as _schema
 from aioraft.objects._values import head
 from machines import Adder, Kept
 from replicas import Replicas, alone, snapshot
