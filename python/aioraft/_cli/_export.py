@@ -114,7 +114,7 @@ class _FoundObjects:
 
     def __init__(self, chunks: Iterator[bytes], who_has: str) -> None:
         """Raises `CommandError` if there are none. `who_has` begins its message."""
-        from aioraft.objects._snapshot import _BEGINNING
+        from aioraft.objects._objects import _BEGINNING
         from aioraft.objects._values import decoder
 
         decode = decoder(Any)

@@ -17,7 +17,6 @@ from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._errors import FatalError, NodeClosedError, Outcome, ProposalTimeoutError, ProposalTooLargeError
 from .._pacing import NOTE, OBJECT, Deadline, paced_call, pause_after_refusals, wait_for_room
 from .._status import why_no_leader
-from ._replicated import InitialFields
 from ._values import decoder, encoder, head
 
 if TYPE_CHECKING:
@@ -26,6 +25,7 @@ if TYPE_CHECKING:
     from .._core import Core
     from .._groups import Group
     from .._node import Node
+    from ._objects import InitialFields
     from ._replicated import Replicated, Signature
 
 __all__ = ["CHECK_AGAIN_S", "Caller", "KnownCommands", "Method", "Methods", "Versions", "not_sent", "unknown"]

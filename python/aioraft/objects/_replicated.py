@@ -9,7 +9,7 @@ import inspect
 import re
 import types
 import typing
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import (
     TYPE_CHECKING,
     Annotated,
@@ -57,24 +57,19 @@ __all__ = [
     "UNATTACHED",
     "Command",
     "CommandCall",
-    "Fields",
     "Home",
-    "InitialFields",
     "Local",
     "Query",
     "QueryCall",
     "Replicated",
     "Schema",
     "Signature",
-    "check_fields",
     "command",
     "fill_in",
     "hints_of",
     "parameters",
     "query",
-    "read_fields",
     "schema_of",
-    "write_fields",
 ]
 
 
@@ -737,94 +732,3 @@ class Schema:
 @functools.cache
 def schema_of(kind: Any) -> Schema:
     return Schema(kind)
-
-
-Fields: TypeAlias = dict[str, bytes]
-
-_SAVED: Final = ""
-"""The key, among the fields, of what `Replicated.save` returns."""
-
-
-def write_fields(target: Replicated) -> Fields:
-    """Return the encoded fields of an object; raises TypeError if one cannot be encoded."""
-    written: Fields = {}
-    for name, write_field in target._schema().writers.items():
-        try:
-            written[name] = write_field(getattr(target, name))
-        except (TypeError, ValueError, OverflowError) as error:
-            raise _unreadable(target, name, error) from None
-    written[_SAVED] = _saved_writer()(target.save())
-    return written
-
-
-@functools.cache
-def _saved_writer() -> Callable[[object], bytes]:
-    return writer(Any)
-
-
-def check_fields(target: Replicated, names: Iterable[str]) -> None:
-    """Raise TypeError if a field can be encoded, but not decoded again as its declared type."""
-    known = target._schema().fields
-    for name in known.keys() & set(names):
-        try:
-            known[name](encoder()(getattr(target, name)))
-        except ValueError as error:
-            raise _unreadable(target, name, error) from None
-
-
-def read_fields(target: Replicated, fields: Fields) -> Any:
-    """Set the fields of an object from encoded ones; return the argument for its `load`."""
-    for name, decode in target._schema().fields.items():
-        try:
-            setattr(target, name, decode(fields[name]))
-        except ValueError as error:
-            raise ConfigError(
-                f"an earlier build of the program has stored {type(target).__name__}.{name} with another type "
-                f"({error}): give the field a name that none has had"
-            ) from error
-    return decoder(Any)(fields[_SAVED])
-
-
-def _unreadable(target: Replicated, name: str, error: Exception) -> TypeError:
-    value = kind_of(getattr(target, name))
-    return TypeError(
-        f"{type(target).__name__}.{name} is {value}, which cannot be read again as what is declared: {error}"
-    )
-
-
-class InitialFields:
-    """The initial values of the fields of new objects. All nodes use those of the first node that wrote them into the
-    log.
-
-    So a default, or an argument of `__init__`, may differ between nodes, or change in a later build.
-    """
-
-    def __init__(self, targets: Mapping[str, Replicated]) -> None:
-        self._targets = targets
-        self.fields = {name: write_fields(target) for name, target in targets.items()}
-        self.said: dict[str, Fields] = {}
-        """All initial values from the log, including those of objects and fields that this build does not have."""
-
-    def receive(self, said: Mapping[str, Fields]) -> None:
-        """Add the fields that no earlier note had. No command has used them yet: a command waits for the notes of
-        the voters, and those that know it have its fields.
-        """
-        for name, fields in said.items():
-            before = self.said.setdefault(name, {})
-            fresh = {field: data for field, data in fields.items() if field not in before}
-            before |= fresh
-            if name in self._targets:
-                self._take_over(name, fresh)
-
-    def _take_over(self, name: str, fresh: Fields) -> None:
-        new, target = self.fields[name], self._targets[name]
-        changed = {field: data for field, data in fresh.items() if new.get(field, data) != data}
-        if changed:
-            new |= changed
-            target.load(read_fields(target, write_fields(target) | changed))
-
-    def restore(self, said: dict[str, Fields]) -> None:
-        """Replace the values from the log by those in a snapshot."""
-        self.said = said
-        for name, new in self.fields.items():
-            new |= {field: data for field, data in said.get(name, {}).items() if field in new}
