@@ -16,7 +16,7 @@ from ._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, 
 from ._metrics import Metrics
 from ._pacing import APPLICATION, paced_calls
 from .coordination._holders import check_seconds
-from .objects._remote import Remote
+from .objects._caller import Remote
 from .objects._replicated import Replicated
 
 __all__ = ["Client", "Reader", "ask_host", "connect"]

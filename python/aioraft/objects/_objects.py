@@ -31,8 +31,8 @@ from .._state_machine import (
     has_batch,
     has_snapshot,
 )
-from ._caller import Caller, KnownCommands, Method, Methods
-from ._replicated import UNATTACHED, Replicated
+from ._caller import Admission, Caller, KnownCommands, Method, Methods
+from ._replicated import Replicated, check_objects, check_target
 from ._values import decoder, encoder, form, head, split, writer
 
 if TYPE_CHECKING:
@@ -40,41 +40,14 @@ if TYPE_CHECKING:
     from .._groups import Group
     from .._node import Node
     from .._state_machine import StateMachine
-    from ._remote import Remote
+    from ._caller import Remote
 
 __all__ = [
     "Answers",
     "InitialFields",
     "Objects",
     "ObjectsMismatch",
-    "ask_admission",
-    "ask_query",
-    "check_object_name",
-    "check_objects",
-    "check_target",
-    "read_admission",
 ]
-
-Admission: TypeAlias = tuple[int, list[int]]
-"""The version in which a client may send a command; or 0, and the voters that do not know the command yet."""
-
-
-@functools.cache
-def read_admission() -> Callable[[bytes], Admission]:
-    """Return the function that decodes the answer to `ask_admission`."""
-    return decoder(Admission)
-
-
-def ask_admission(target: str, command: str, calls: Sequence[tuple[int, bytes]]) -> bytes:
-    """Encode the question which version of a command may be sent. `calls` are versions with their arguments, newest
-    first.
-    """
-    return encoder()(("command", target, command, calls))
-
-
-def ask_query(target: str, query: str, arguments: bytes) -> bytes:
-    """Encode the question for the result of a query."""
-    return encoder()(("query", target, query, arguments))
 
 
 class Answers:
@@ -365,32 +338,6 @@ def _steps(method: Method) -> tuple[Any, ...]:
     """Return what `apply_batch` needs of a method, looked up once instead of for each entry."""
     signature = method.signature
     return types.MethodType(signature.function, method.target), signature.decode, signature.plain, signature.copy
-
-
-def check_objects(objects: Mapping[str, Replicated]) -> Mapping[str, Replicated]:
-    """Return `objects`; raises `ConfigError` unless it is a mapping from names to objects."""
-    if not isinstance(objects, Mapping):
-        raise ConfigError(
-            f"objects = {shown(objects)}: it must be a dict of objects by their names, which are the same on all "
-            'nodes, such as {"prices": Dict[float]()}'
-        )
-    return objects
-
-
-def check_object_name(name: object) -> None:
-    """Raise `ConfigError` if no object can have this name."""
-    if not isinstance(name, str) or not name:
-        raise ConfigError(f"objects: {shown(name)} is no name: use a string")
-
-
-def check_target(name: object, target: object) -> None:
-    """Raise `ConfigError` if `target` cannot be an object of a node."""
-    check_object_name(name)
-    if isinstance(target, type) or not isinstance(target, Replicated):
-        raise ConfigError(f"objects[{name!r}] = {shown(target)}: it must be an instance of a Replicated class")
-    if target._home is not UNATTACHED:
-        raise ConfigError(f"objects[{name!r}] belongs to another node already: make a new one for each node")
-    target._schema().check(target)
 
 
 def _check_beside(machine: StateMachine[Any]) -> None:

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from .._calls import Calls
     from .._core import Core
     from ..sync import _objects as blocking
-    from ._remote import Remote
+    from ._caller import Remote
 
 __all__ = [
     "UNATTACHED",
@@ -64,6 +64,9 @@ __all__ = [
     "Replicated",
     "Schema",
     "Signature",
+    "check_object_name",
+    "check_objects",
+    "check_target",
     "command",
     "fill_in",
     "hints_of",
@@ -732,3 +735,29 @@ class Schema:
 @functools.cache
 def schema_of(kind: Any) -> Schema:
     return Schema(kind)
+
+
+def check_objects(objects: Mapping[str, Replicated]) -> Mapping[str, Replicated]:
+    """Return `objects`; raises `ConfigError` unless it is a mapping from names to objects."""
+    if not isinstance(objects, Mapping):
+        raise ConfigError(
+            f"objects = {shown(objects)}: it must be a dict of objects by their names, which are the same on all "
+            'nodes, such as {"prices": Dict[float]()}'
+        )
+    return objects
+
+
+def check_object_name(name: object) -> None:
+    """Raise `ConfigError` if no object can have this name."""
+    if not isinstance(name, str) or not name:
+        raise ConfigError(f"objects: {shown(name)} is no name: use a string")
+
+
+def check_target(name: object, target: object) -> None:
+    """Raise `ConfigError` if `target` cannot be an object of a node."""
+    check_object_name(name)
+    if isinstance(target, type) or not isinstance(target, Replicated):
+        raise ConfigError(f"objects[{name!r}] = {shown(target)}: it must be an instance of a Replicated class")
+    if target._home is not UNATTACHED:
+        raise ConfigError(f"objects[{name!r}] belongs to another node already: make a new one for each node")
+    target._schema().check(target)
