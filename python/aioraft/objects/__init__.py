@@ -13,10 +13,9 @@ that the class declares (`_schema`, `_codec`). `_caller` proposes calls, in vers
 does so for clients. `_snapshot` takes and restores snapshots.
 """
 
-from ._dict import Dict
 from ._objects import Objects, ObjectsMismatch
 from ._queue import Job, Queue
-from ._ready_made import Counter, List, Map, Set
+from ._ready_made import Counter, Dict, List, Map, Set
 from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
 from ._values import Table
 from ._waiting import Deadlines, Update, Waiters, Watch
