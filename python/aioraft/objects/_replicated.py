@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
     from .._calls import Calls
     from .._core import Core
-    from ..sync import _objects as blocking
+    from ..sync import _names as blocking
     from ._caller import Remote
 
 __all__ = [

@@ -24,22 +24,28 @@ a thread of its own, in `_loop_thread`.
 """
 
 from ._names import (
+    Blocking,
     Calls,
     Client,
     ClientGroups,
     Commits,
+    Counter,
+    Dict,
     Election,
     Group,
     Groups,
     Leading,
+    List,
     Lock,
+    Map,
     Node,
+    Queue,
+    Set,
     Term,
     Tick,
     Timer,
     connect,
 )
-from ._objects import Blocking, Counter, Dict, List, Map, Queue, Set
 from ._wrapping import Steps
 
 __all__ = [

@@ -1,24 +1,42 @@
-"""The blocking classes, under the names of the asynchronous ones, whose methods they wrap."""
+"""The blocking classes, replicated objects included, under the names of the asynchronous ones that they wrap.
+
+For type checkers, a replicated object has the class that the nodes use, marked as `Blocking`. At run time it is a `Proxy`.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
+import inspect
+import typing
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, Never, Self, TypeVar, Unpack, cast, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    Literal,
+    Never,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    Unpack,
+    cast,
+    overload,
+)
 
 from .. import _calls, _client, _groups, _leadership, _node, _pacing, objects
 from .._changes import ChangesMembers
 from .._config import DEFAULT_TIMEOUT, Config, Timeout
 from .._core import Entry
-from .._errors import NodeClosedError, RaftError
+from .._errors import ConfigError, NodeClosedError, RaftError, shown
 from .._node import _ById, _ByName, _Joining
 from .._pacing import Data
 from .._state_machine import StateMachine
 from ..coordination import Grant, _lock, _timer
-from ..objects._replicated import Replicated
-from . import _objects
+from ..objects._replicated import Replicated, fill_in
 from ._wrapping import (
     WAIT_S,
     Bodies,
@@ -36,22 +54,32 @@ from ._wrapping import (
 )
 
 __all__ = [
+    "Blocking",
     "Calls",
     "Client",
+    "CommandCall",
     "Commits",
+    "Counter",
+    "Dict",
     "Election",
     "Group",
     "Groups",
     "Leading",
+    "List",
     "Lock",
+    "Map",
     "Node",
+    "QueryCall",
+    "Queue",
+    "Set",
     "Term",
     "Tick",
     "Timer",
     "connect",
+    "without_mark",
 ]
 
-B = TypeVar("B", bound=_objects.Blocking)
+B = TypeVar("B", bound="Blocking")
 G = TypeVar("G")
 K = TypeVar("K")
 M = TypeVar("M", bound=StateMachine[Any])
@@ -242,17 +270,17 @@ class Calls(Proxy, Generic[R]):
     @overload
     def object(self, kind: type[B], name: str) -> B: ...
     @overload
-    def object(self, kind: type[objects.Counter], name: str) -> _objects.Counter: ...
+    def object(self, kind: type[objects.Counter], name: str) -> Counter: ...
     @overload
-    def object(self, kind: type[objects.Dict[V]], name: str) -> _objects.Dict[V]: ...
+    def object(self, kind: type[objects.Dict[V]], name: str) -> Dict[V]: ...
     @overload
-    def object(self, kind: type[objects.List[T]], name: str) -> _objects.List[T]: ...
+    def object(self, kind: type[objects.List[T]], name: str) -> List[T]: ...
     @overload
-    def object(self, kind: type[objects.Map[K, V]], name: str) -> _objects.Map[K, V]: ...
+    def object(self, kind: type[objects.Map[K, V]], name: str) -> Map[K, V]: ...
     @overload
-    def object(self, kind: type[objects.Queue[T]], name: str) -> _objects.Queue[T]: ...
+    def object(self, kind: type[objects.Queue[T]], name: str) -> Queue[T]: ...
     @overload
-    def object(self, kind: type[objects.Set[S]], name: str) -> _objects.Set[S]: ...
+    def object(self, kind: type[objects.Set[S]], name: str) -> Set[S]: ...
     @overload
     def object(self, kind: type[Replicated], name: str) -> Any: ...
     def object(self, kind: Any, name: str) -> Any:
@@ -261,7 +289,7 @@ class Calls(Proxy, Generic[R]):
         `kind` is its class as the nodes have it, such as `Dict[float]`. For the exact types of your own classes see
         `Blocking`.
         """
-        return _objects.proxy_of(self._per_process, self._find, kind, name)
+        return proxy_of(self._per_process, self._find, kind, name)
 
 
 class Client(Calls[Any]):
@@ -298,7 +326,7 @@ class Client(Calls[Any]):
     def groups(self, kind: str, make: Callable[[], Replicated]) -> ClientGroups[Any]: ...
     def groups(self, kind: str, make: Any) -> ClientGroups[Any]:
         """Return the groups of this kind: see `aioraft.Client.groups`, and `Node.groups` for `make`."""
-        made = _objects.without_mark(make)
+        made = without_mark(make)
         # Without a connection, because a forked child makes one of its own.
         groups = ClientGroups[Any](self._per_process, lambda client: client.groups(kind, made))
         groups._target(self._per_process.runner())  # checks the arguments
@@ -375,7 +403,7 @@ class Group(_ReplicaCalls[Any], Generic[G], of=_groups.Group):
         """This node's copy of the state: a replicated object with blocking commands and queries, or a state machine,
         which only the thread of the event loop may use.
         """
-        return cast(G, _objects.proxy_of_state(self._per_process, self._target(self._per_process.runner())))
+        return cast(G, proxy_of_state(self._per_process, self._target(self._per_process.runner())))
 
 
 class Groups(Proxy, Generic[G], of=_groups.Groups):
@@ -467,7 +495,7 @@ class Node(_ReplicaCalls[R]):
 
         See `aioraft.Node.groups`. `make` is called on the thread of the event loop.
         """
-        made = _objects.without_mark(make)
+        made = without_mark(make)
         return cast(Groups[Any], self._run(lambda node: node.groups(kind, made, replicas=replicas)))
 
     list_groups = blocking(_node.Node[Any].list_groups)
@@ -479,3 +507,156 @@ class Node(_ReplicaCalls[R]):
     update_member = blocking(ChangesMembers.update_member)
     replace = blocking(ChangesMembers.replace)
     change_members = blocking(ChangesMembers.change_members)
+
+
+P = ParamSpec("P")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class Blocking:
+    """Marks a class of replicated objects whose commands and queries block and return results, not coroutines.
+
+    Type checkers need it for classes of your own:
+
+    ```python
+    class Stock(aioraft.Replicated): ...  # as the nodes have it
+
+
+    class BlockingStock(aioraft.sync.Blocking, Stock): ...
+
+
+    stock = cluster.object(BlockingStock, "stock")
+    ```
+
+    For the ready-made classes there are `aioraft.sync.Dict` and so on. They declare again the methods that are neither
+    commands nor queries, such as `Dict.watch`.
+    """
+
+    def __new__(cls, *_args: Any, **_kwargs: Any) -> Self:
+        """Raise `ConfigError`: nodes have objects of the class without this mark."""
+        raise ConfigError(
+            f"{cls.__name__} is what object() returns: give a node the class that it is made from, such as those of "
+            "aioraft.objects"
+        )
+
+
+class CommandCall(Protocol[P, R_co]):
+    """A blocking command. `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever."""
+
+    @overload
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+    @overload
+    def __call__(self, *args: Any, timeout: Timeout, **kwargs: Any) -> R_co: ...
+
+
+class QueryCall(Protocol[P, R_co]):
+    """A blocking query; see `aioraft.objects.QueryCall`."""
+
+    @overload
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+    @overload
+    def __call__(self, *args: Any, stale: bool, timeout: Timeout = ..., **kwargs: Any) -> R_co: ...
+    @overload
+    def __call__(self, *args: Any, timeout: Timeout, **kwargs: Any) -> R_co: ...
+
+
+class Counter(Blocking, objects.Counter):
+    """As `aioraft.objects.Counter`."""
+
+
+class Dict(Blocking, objects.Dict[V], Generic[V]):
+    """As `aioraft.objects.Dict`."""
+
+    def watch(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, prefix: str = "", *, after: int | None = None
+    ) -> Steps[objects.Update[V]]:
+        """See `aioraft.objects.Dict.watch`."""
+        raise NotImplementedError
+
+
+class List(Blocking, objects.List[T], Generic[T]):
+    """As `aioraft.objects.List`."""
+
+
+class Map(Blocking, objects.Map[K, V], Generic[K, V]):
+    """As `aioraft.objects.Map`."""
+
+
+class Queue(Blocking, objects.Queue[T], Generic[T]):
+    """As `aioraft.objects.Queue`."""
+
+    def get(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, *, lease: float = 30.0, timeout: float | None = WAIT_S
+    ) -> objects.Job[T]:
+        """See `aioraft.objects.Queue.get`."""
+        raise NotImplementedError
+
+    def wait_for_room(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, *, timeout: float | None = WAIT_S
+    ) -> None:
+        """See `aioraft.objects.Queue.wait_for_room`."""
+        raise NotImplementedError
+
+
+class Set(Blocking, objects.Set[S], Generic[S]):
+    """As `aioraft.objects.Set`."""
+
+
+def proxy_of(per_process: PerProcess, owner: Callable[[Any], Any], kind: Any, name: str) -> Proxy:
+    """Return the object called `name`; `kind` is its class, with or without type parameters. `owner` returns what has
+    it, given the client or node.
+    """
+    plain = without_mark(kind)
+    origin: Any = typing.get_origin(plain) or plain
+    if not isinstance(origin, type) or not issubclass(origin, Replicated):
+        raise ConfigError(f"object({shown(kind)}, {shown(name)}): it must be a Replicated class, such as Dict[float]")
+
+    def find(service: Any) -> Replicated:
+        calls = owner(service)
+        calls._find_object(plain, name)  # a client creates the object here, with its type parameters
+        found: Replicated = origin.on(calls, name)
+        return found
+
+    proxy = _proxies(cast(Any, origin))(per_process, find)
+    proxy._target(per_process.runner())  # checks the arguments
+    return proxy
+
+
+def proxy_of_state(per_process: PerProcess, group: _groups.Group[Any]) -> Any:
+    """Return what threads may use as the state of a group: an object with blocking methods, or the state machine."""
+    state = group.state
+    if not isinstance(state, Replicated):
+        return state
+    return _proxies(cast(Any, type(state)))(per_process, lambda _: state)
+
+
+def without_mark(kind: Any) -> Any:
+    """Return the class that the nodes use, with its type parameters."""
+    origin = typing.get_origin(kind) or kind
+    if not isinstance(origin, type) or not issubclass(origin, Blocking):
+        return kind
+    bases = vars(origin).get("__orig_bases__", origin.__bases__)  # not inherited ones, which are those of a base class
+    base = next(base for base in bases if issubclass(typing.get_origin(base) or base, Replicated))
+    known = dict(zip(getattr(origin, "__parameters__", ()), typing.get_args(kind), strict=False))
+    return without_mark(fill_in(base, known))
+
+
+class _Object(Proxy):
+    """The base of the proxies of all objects."""
+
+    def __getattr__(self, name: str) -> Never:
+        raise AttributeError(f"{type(self).__name__}.{name}: the state is on the nodes: read it by a query")
+
+    def __repr__(self) -> str:
+        return f"<aioraft.sync.{type(self).__name__}>"
+
+
+@functools.cache
+def _proxies(kind: Any) -> Callable[[PerProcess, Callable[[Any], Any]], Proxy]:
+    """Return the proxy class for objects of `kind`, with all its public methods."""
+    methods = {
+        name: wrapped(method)
+        for name, method in inspect.getmembers(kind, inspect.isfunction)
+        if not name.startswith("_") and not hasattr(Replicated, name)
+    }
+    return type(kind.__name__, (_Object,), methods)

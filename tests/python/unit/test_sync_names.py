@@ -13,7 +13,8 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft import _node, coordination, objects
-from aioraft.sync import _objects, _wrapping
+from aioraft.sync import _names as _objects
+from aioraft.sync import _wrapping
 
 PAIRS: dict[type, type] = {
     aioraft.Calls: aioraft.sync.Calls,
