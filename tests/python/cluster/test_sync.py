@@ -18,7 +18,7 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft.objects import Counter, Dict, Queue
-from aioraft.sync import _loop_thread, _wrapping
+from aioraft.sync import _wrapping
 from aioraft.testing import TEST_CONFIG
 from core_help import DEADLINE
 from machines import Kept
@@ -293,7 +293,7 @@ def test_ctrl_c_after_an_item_has_arrived_loses_nothing(
     commits = cluster.commits()
     batches = cluster.commits().batches()
     cluster.propose(b"7")
-    call = _loop_thread.LoopThread.call
+    call = _wrapping.LoopThread.call
 
     def interrupted(*args: Any, **kwargs: Any) -> None:
         call(*args, **kwargs)
@@ -301,7 +301,7 @@ def test_ctrl_c_after_an_item_has_arrived_loses_nothing(
 
     before = commits.position
     with monkeypatch.context() as patched:
-        patched.setattr(_loop_thread.LoopThread, "call", interrupted)
+        patched.setattr(_wrapping.LoopThread, "call", interrupted)
         for steps in (commits, batches):
             with pytest.raises(KeyboardInterrupt):
                 next(steps)
@@ -334,7 +334,7 @@ def test_a_proposal_that_a_thread_has_sent_may_be_committed_when_its_loop_ends()
         sent.set()
         return True
 
-    thread, sent = _loop_thread.LoopThread(aclose), threading.Event()
+    thread, sent = _wrapping.LoopThread(aclose), threading.Event()
     thread.call(int)  # starts the loop
     with ThreadPoolExecutor(1) as other:
         waiting = other.submit(thread.call, int, begin=begin)
@@ -402,8 +402,8 @@ def test_a_daemon_that_calls_while_the_interpreter_ends_says_nothing(
     client.ready()
     client.close()
     with monkeypatch.context() as ending:
-        ending.setattr(_loop_thread._this, "is_ending", True)
-        ending.setattr(_loop_thread, "_STOPPED_WITHIN_S", 0)
+        ending.setattr(_wrapping._this, "is_ending", True)
+        ending.setattr(_wrapping, "_STOPPED_WITHIN_S", 0)
         calling = threading.Thread(target=client.ready, daemon=True)
         calling.start()
         calling.join(DEADLINE)
