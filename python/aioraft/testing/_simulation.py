@@ -16,8 +16,7 @@ from .._core import Entry, World
 from .._errors import RaftError, shown
 from .._state_machine import StateMachine, check, check_factory, has_snapshot, shared
 from ..objects._objects import Objects
-from ._replicas import Disagreement, Judge, Record, Replica, as_command, check_snapshots, digest
-from ._surroundings import Clock, Clocks
+from ._replicas import Clock, Clocks, Disagreement, Judge, Record, Replica, as_command, check_snapshots, digest
 
 __all__ = ["Simulation", "SimulationError", "SimulationReport"]
 
