@@ -34,11 +34,9 @@ except ImportError as _missing:
         "aioraft.aiohttp needs aiohttp 3.10.8 or newer, which is not installed: pip install 'aioraft[aiohttp]'"
     ) from _missing
 
-from ._web._admin import Admin
-from ._web._exchange import SLOW_READER_S, Request
+from ._web._admin import SLOW_READER_S, Admin, Recorder, Request
 from ._web._handlers import FORWARDER, NODE, Forwarder, answer_errors, linearizable, on_leader
 from ._web._leaving import SIGNALS, Leaving, hand_over, running
-from ._web._watch import Recorder
 
 __all__ = ["NODE", "admin", "hand_over", "linearizable", "on_leader", "setup"]
 

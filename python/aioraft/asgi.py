@@ -21,10 +21,8 @@ from typing import Any, TypeAlias, TypeVar
 from ._calls import Calls
 from ._config import warn_if_milliseconds
 from ._errors import RaftError
-from ._web._admin import Admin
-from ._web._exchange import SLOW_READER_S, Answer, Request, refusal
+from ._web._admin import SLOW_READER_S, Admin, Answer, Recorder, Request, refusal
 from ._web._leaving import hand_over, handle_signals_first, running
-from ._web._watch import Recorder
 
 __all__ = ["admin", "hand_over", "lifespan"]
 

@@ -29,8 +29,7 @@ from .._calls import Calls
 from .._errors import RaftError, shown
 from .._node import Node
 from .._status import Status
-from ._admin import member_urls
-from ._exchange import RETRY_AFTER_S, refusal
+from ._admin import RETRY_AFTER_S, member_urls, refusal
 
 __all__ = ["FORWARDER", "NODE", "Forwarder", "answer_errors", "linearizable", "on_leader"]
 

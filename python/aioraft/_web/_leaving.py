@@ -20,7 +20,7 @@ from typing import Any, Final
 from .._calls import Calls
 from .._errors import ConfigError, FatalError, RaftError
 from .._node import Node
-from ._watch import Recorder
+from ._admin import Recorder
 
 __all__ = ["SIGNALS", "Leaving", "hand_over", "handle_signals_first", "running"]
 

@@ -12,8 +12,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._web._exchange import STATUSES
-from aioraft._web._watch import Recorder
+from aioraft._web._admin import STATUSES, Recorder
 from aioraft.testing import TEST_CONFIG
 from documents import ROOT, blocks, commands
 from machines import Kept
