@@ -17,7 +17,7 @@ from aiohttp import ClientError, ClientPayloadError, ClientSession, ClientTimeou
 import aioraft
 import aioraft.aiohttp
 import aioraft.asgi
-from aioraft._web import _handlers as _proxy
+from aioraft import aiohttp as _proxy
 from aioraft.testing import TEST_CONFIG
 from leaders import STEADY
 from machines import Adder
