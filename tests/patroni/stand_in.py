@@ -12,7 +12,7 @@ import psutil
 from patroni.dcs import Cluster
 
 import aioraft
-from aioraft._patroni._commands import patroni_raft_controller
+from aioraft._patroni import patroni_raft_controller
 from aioraft._patroni._node import Key
 from aioraft._patroni.raft import Raft, StoreError
 

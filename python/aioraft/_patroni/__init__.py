@@ -4,3 +4,36 @@ docs/patroni.md says how to use it. Patroni imports the module `patroni.dcs.raft
 a client of the Raft cluster. This machine's node runs in a process of its own: `_node` has its program, settings and
 replicated keys, and keeps it running. `_password` derives certificates from the password in the section.
 """
+
+from __future__ import annotations
+
+import importlib
+import sys
+from typing import Any
+
+__all__ = ["patroni", "patroni_raft_controller", "patronictl"]
+
+
+def patroni() -> Any:
+    return _module("patroni.__main__").main()
+
+
+def patronictl() -> Any:
+    return _module("patroni.ctl").ctl()
+
+
+def patroni_raft_controller() -> None:
+    """Run a node of the Raft cluster without PostgreSQL: a third vote beside two machines with PostgreSQL."""
+    daemon = _module("patroni.daemon")
+    options = daemon.get_base_arg_parser().parse_args()
+    daemon.abstract_main(importlib.import_module(".raft", __package__).Controller, options.configfile)
+
+
+def _module(name: str) -> Any:
+    """Import a module of Patroni, and replace Patroni's own store for the section `raft:` by `raft`."""
+    try:
+        module = importlib.import_module(name)
+    except ModuleNotFoundError as error:
+        sys.exit(f"{error}: pip install 'aioraft[patroni]' brings what is missing")
+    sys.modules["patroni.dcs.raft"] = importlib.import_module(".raft", __package__)
+    return module
