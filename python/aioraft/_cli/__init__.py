@@ -38,7 +38,7 @@ _MODULES: Final = {
     "_bench": ("bench",),
     "_serve": ("serve",),
     "_keys": ("get", "put", "delete", "watch"),
-    "_completion": ("completion",),
+    "_command": ("completion",),
 }
 """The modules, and the commands of each, in the order of `aioraft --help`."""
 

@@ -17,10 +17,21 @@ from aioraft import _client, _core
 from aioraft._config import Config
 from aioraft._errors import AppliedWithoutResultError, Outcome, RaftError
 
-from ._command import CommandError, ExitStatus, Subcommand, need, seconds
-from ._groups import add_group_argument
+from ._command import (
+    CommandError,
+    ExitStatus,
+    Subcommand,
+    add_cluster_arguments,
+    add_group_argument,
+    add_node_arguments,
+    ask,
+    client_addresses,
+    need,
+    seconds,
+    status_of,
+    tls_of,
+)
 from ._json_lines import LineError, Record, from_json, hashable, kinds, records, to_json
-from ._nodes import add_cluster_arguments, add_node_arguments, ask, client_addresses, status_of, tls_of
 
 if TYPE_CHECKING:
     from aioraft.objects import Replicated

@@ -10,44 +10,33 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from aioraft._admin import AdminError
-from aioraft._config import is_utf8
 from aioraft._status import ORDERS, GroupInfo, GroupRow, group_info_from_core
 
-from ._command import ExitStatus, Subcommand, columns, count, of_bytes, printable
-from ._nodes import add_node_arguments, ask, connecting
+from ._command import (
+    ExitStatus,
+    Subcommand,
+    add_node_arguments,
+    ask,
+    columns,
+    connecting,
+    count,
+    of_bytes,
+    printable,
+    utf8_text,
+)
 
 if TYPE_CHECKING:
     from aioraft import _core
 
     from ._members import Member, Members
 
-__all__ = ["COMMANDS", "add_group_argument"]
-
-
-def add_group_argument(parser: argparse.ArgumentParser) -> None:
-    """Add the option with which a command is for a group. The core's methods take its value as their `group`."""
-    parser.add_argument(
-        "--group", metavar="KIND/NAME", type=_group, help="do it for this group, not for the cluster's own log"
-    )
-
-
-def _group(text: str) -> tuple[str, str]:
-    kind, slash, name = _text(text).partition("/")
-    if not kind or not slash or not name:
-        raise argparse.ArgumentTypeError(f"{text!r} is no KIND/NAME: `aioraft groups` lists both")
-    return kind, name
-
-
-def _text(text: str) -> str:
-    if not is_utf8(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is no UTF-8, as kinds and names are")
-    return text
+__all__ = ["COMMANDS"]
 
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--kind", type=_text, default="", help="list only groups of this kind")
+    parser.add_argument("--kind", type=utf8_text, default="", help="list only groups of this kind")
     parser.add_argument(
-        "--name", metavar="TEXT", type=_text, default="", help="list only groups with this text in their names"
+        "--name", metavar="TEXT", type=utf8_text, default="", help="list only groups with this text in their names"
     )
     parser.add_argument(
         "--sort", choices=ORDERS, default="name", help="what to sort by: the largest or busiest come first"

@@ -14,8 +14,7 @@ from typing import Final, Literal, TypedDict, cast
 from aioraft import _core
 from aioraft._errors import RaftError
 
-from ._command import CommandError, ExitStatus, Subcommand, columns, near, of_bytes, sections
-from ._groups import add_group_argument
+from ._command import CommandError, ExitStatus, Subcommand, add_group_argument, columns, near, of_bytes, sections
 
 __all__ = ["COMMANDS", "Report"]
 

@@ -12,9 +12,20 @@ from typing import TYPE_CHECKING, Any
 from aioraft._config import Config
 from aioraft._errors import ApplyError, RaftError
 
-from ._command import CommandError, ExitStatus, Subcommand, need, printable, seconds
+from ._command import (
+    CommandError,
+    ExitStatus,
+    Subcommand,
+    add_cluster_arguments,
+    client_addresses,
+    connected,
+    need,
+    printable,
+    seconds,
+    status_of,
+    tls_of,
+)
 from ._json_lines import from_json, to_json
-from ._nodes import add_cluster_arguments, client_addresses, connected, status_of, tls_of
 
 if TYPE_CHECKING:
     from aioraft.objects import Dict, Update

@@ -17,8 +17,18 @@ from aioraft._errors import LockLostError, LockTimeoutError, RaftError
 from aioraft.coordination._holders import DEFAULT_TTL, check_name, check_note, check_ttl, default_note
 from aioraft.coordination._lock import Lock
 
-from ._command import CommandError, ExitStatus, Subcommand, need, seconds
-from ._nodes import add_cluster_arguments, checked, client_addresses, connected, tls_of
+from ._command import (
+    CommandError,
+    ExitStatus,
+    Subcommand,
+    add_cluster_arguments,
+    checked,
+    client_addresses,
+    connected,
+    need,
+    seconds,
+    tls_of,
+)
 
 __all__ = ["COMMANDS"]
 

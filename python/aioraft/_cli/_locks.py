@@ -12,9 +12,17 @@ from typing import TYPE_CHECKING, NamedTuple, TypedDict, cast
 from aioraft._admin import AdminError
 from aioraft.coordination._holders import LockHolder, holder_from_core
 
-from ._command import CommandError, ExitStatus, Subcommand, columns, printable
-from ._groups import add_group_argument
-from ._nodes import add_node_arguments, ask, connecting
+from ._command import (
+    CommandError,
+    ExitStatus,
+    Subcommand,
+    add_group_argument,
+    add_node_arguments,
+    ask,
+    columns,
+    connecting,
+    printable,
+)
 
 if TYPE_CHECKING:
     from aioraft import _core

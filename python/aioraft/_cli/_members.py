@@ -11,9 +11,22 @@ from typing import TYPE_CHECKING, TypeAlias, TypedDict, cast
 from aioraft._admin import AdminError
 from aioraft._status import failures_tolerated
 
-from ._command import CommandError, ExitStatus, Subcommand, columns, of_bytes, sections
-from ._groups import add_group_argument
-from ._nodes import add_node_arguments, ask, ids_of, member, node_address, node_id, status_of_admin
+from ._command import (
+    CommandError,
+    ExitStatus,
+    Subcommand,
+    add_group_argument,
+    add_node_arguments,
+    ask,
+    columns,
+    ids_of,
+    member,
+    node_address,
+    node_id,
+    of_bytes,
+    sections,
+    status_of_admin,
+)
 
 if TYPE_CHECKING:
     from aioraft import _core

@@ -13,8 +13,17 @@ from aioraft import _core
 from aioraft._config import check_cluster
 from aioraft._errors import ConfigError, RaftError
 
-from ._command import CommandError, ExitStatus, Subcommand, of_bytes, printable
-from ._nodes import add_node_arguments, ask, checked, node_id
+from ._command import (
+    CommandError,
+    ExitStatus,
+    Subcommand,
+    add_node_arguments,
+    ask,
+    checked,
+    node_id,
+    of_bytes,
+    printable,
+)
 
 if TYPE_CHECKING:
     from ._inspect import Report

@@ -6,8 +6,7 @@ import argparse
 import os
 import sys
 
-from ._command import CommandError, ExitStatus, Subcommand, need
-from ._nodes import node_id
+from ._command import CommandError, ExitStatus, Subcommand, need, node_id
 
 __all__ = ["COMMANDS"]
 

@@ -18,9 +18,8 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias, cast
 from aioraft._admin import AdminError
 from aioraft._core import AdminClient
 
-from ._command import CommandError, ExitStatus, Subcommand, columns, need, printable
+from ._command import CommandError, ExitStatus, Subcommand, add_node_arguments, columns, connecting, need, printable
 from ._members import role_of
-from ._nodes import add_node_arguments, connecting
 
 if TYPE_CHECKING:
     from rich.console import Group
