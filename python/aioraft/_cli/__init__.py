@@ -29,8 +29,7 @@ __all__ = ["commands", "main", "run"]
 _MODULES: Final = {
     "_inspect": ("inspect",),
     "_recover": ("recover", "backup", "restore"),
-    "_members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot"),
-    "_groups": ("groups",),
+    "_members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot", "groups"),
     "_top": ("top",),
     "_export": ("export", "import"),
     "_lock": ("lock", "elect"),
