@@ -16,7 +16,7 @@ use crate::node::peer_record::PeerRecord;
 use crate::python::hints::{dict, Figures};
 use crate::storage::snapshot::{FileState, FileView};
 
-/// Return what a data directory contains, under the keys of `aioraft._cli._inspect.Report`. Private: use `aioraft
+/// Return what a data directory contains, under the keys of `aioraft._cli._data_dir.Report`. Private: use `aioraft
 /// inspect`. `group` is the kind and the name of a group that is shown instead of the cluster's own log, if it is there.
 ///
 /// Changes nothing, takes no lock, and releases the GIL while it reads the whole directory. Raises RaftError if it is

@@ -27,8 +27,7 @@ from ._command import CommandError, ExitStatus, Parser, Subcommand, near
 __all__ = ["commands", "main", "run"]
 
 _MODULES: Final = {
-    "_inspect": ("inspect",),
-    "_recover": ("recover", "backup", "restore"),
+    "_data_dir": ("inspect", "recover", "backup", "restore"),
     "_members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot", "groups"),
     "_top": ("top",),
     "_export": ("export", "import"),

@@ -18,7 +18,7 @@ import pytest
 
 import aioraft
 from aioraft import _cli
-from aioraft._cli import _inspect, _locks, _members, _recover
+from aioraft._cli import _data_dir, _locks, _members
 from aioraft._cli._command import CommandError
 from aioraft._cli._command import ExitStatus as Status
 
@@ -67,7 +67,7 @@ def test_a_command_is_found_without_the_modules_of_others() -> None:
 
 def test_the_reference_has_all_types_of_the_json() -> None:
     page = OPERATIONS.with_name("reference").joinpath("json.md").read_text()
-    for module in (_inspect, _locks, _members, _recover):
+    for module in (_data_dir, _locks, _members):
         for name, kind in vars(module).items():
             if is_typeddict(kind) and kind.__module__ == module.__name__:
                 assert f".. autoclass:: {module.__name__}.{name}\n" in page
@@ -143,7 +143,7 @@ def test_what_a_command_raises_is_a_sentence_and_a_status(
     def fail(_: object) -> Status:
         raise CommandError("it is broken: mend it", Status.UNREADABLE)
 
-    monkeypatch.setattr(_inspect, "COMMANDS", (dataclasses.replace(_inspect.COMMANDS[0], run=fail),))
+    monkeypatch.setattr(_data_dir, "COMMANDS", (dataclasses.replace(_data_dir.COMMANDS[0], run=fail),))
     assert _cli.main(["inspect", "somewhere"]) == Status.UNREADABLE
     assert capsys.readouterr().err == "aioraft inspect: it is broken: mend it\n"
 

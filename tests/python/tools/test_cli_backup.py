@@ -11,7 +11,7 @@ import pytest
 
 import aioraft
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._recover import Backup, Restored
+from aioraft._cli._data_dir import Backup, Restored
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder, Kept

@@ -21,7 +21,7 @@ import pytest_asyncio
 import aioraft
 import make_archive
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._inspect import Report
+from aioraft._cli._data_dir import Report
 from test_cli import command
 
 
@@ -224,7 +224,7 @@ def looked_as_nobody(data_dir: pathlib.Path) -> subprocess.CompletedProcess[str]
     """Look without the rights of root, whom no mode stops."""
     program = """
 import locale, os, shutil, sys  # argparse imports two of them late, and nobody may not be able to read them
-from aioraft._cli import _inspect, main
+from aioraft._cli import _data_dir, main
 if os.geteuid() == 0:
     os.setgroups([])
     os.setgid(65534)
