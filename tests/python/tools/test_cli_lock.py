@@ -143,7 +143,7 @@ async def test_the_command_and_all_that_it_has_started_end_when_the_lock_is_lost
 
 
 # As it is on macOS: Linux ends the command by itself.
-WITH_GUARD = "import aioraft._cli._lock; aioraft._cli._lock.needs_guard = True; aioraft._cli.run()"
+WITH_GUARD = "import aioraft._cli._locks; aioraft._cli._locks.needs_guard = True; aioraft._cli.run()"
 
 
 @pytest.mark.parametrize("program", [("-m", "aioraft"), ("-c", WITH_GUARD)], ids=["by-linux", "by-a-guard"])
