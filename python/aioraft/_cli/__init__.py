@@ -30,11 +30,10 @@ _MODULES: Final = {
     "_data_dir": ("inspect", "recover", "backup", "restore"),
     "_members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot", "groups"),
     "_top": ("top",),
-    "_export": ("export", "import"),
     "_locks": ("lock", "elect", "locks", "clients"),
     "_bench": ("bench",),
     "_serve": ("serve",),
-    "_keys": ("get", "put", "delete", "watch"),
+    "_content": ("get", "put", "delete", "watch", "export", "import"),
     "_command": ("completion",),
 }
 """The modules, and the commands of each, in the order of `aioraft --help`."""

@@ -16,7 +16,7 @@ from aioraft.objects import Counter, Dict, Job, List, Queue, Replicated, Set
 from aioraft.objects._replicated import Signature
 from aioraft.objects._values import plain_types
 
-from ._json_lines import to_json
+from ._content import to_json
 from ._serve_settings import KEYS
 
 __all__ = ["describe", "key_routes", "make_objects", "object_routes", "what_objects_have"]

@@ -17,10 +17,9 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._cli import _export, main
+from aioraft._cli import _content, main
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._export import _Line
-from aioraft._cli._json_lines import records
+from aioraft._cli._content import _Line, records
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
 from aioraft.testing.plugin import RaftCluster
 from documents import blocks
@@ -230,7 +229,7 @@ async def test_an_import_that_ends_half_way_says_how_far_it_came(
         if given[0]["key"] == "nut":
             raise error
 
-    monkeypatch.setitem(_export._PUTS, "Dict", fail)
+    monkeypatch.setitem(_content._PUTS, "Dict", fail)
     file = tmp_path / "prices.jsonl"
     line = '{"object": "prices", "kind": "Dict", "key": "%s", "value": 1, "ttl": 60}\n'
     file.write_text(line % "bolt" + line % "nut")

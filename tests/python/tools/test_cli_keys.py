@@ -15,7 +15,7 @@ import aioraft
 from aioraft import _cli, _core
 from aioraft._admin import AdminError
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._keys import _as_lines, _as_object
+from aioraft._cli._content import _as_lines, _as_object
 from aioraft._cli._locks import ListedClient
 from aioraft.objects import Dict, Objects, Update
 from aioraft.testing.plugin import RaftCluster

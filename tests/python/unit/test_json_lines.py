@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from aioraft._cli._json_lines import LineError, from_json, records, to_json
+from aioraft._cli._content import LineError, from_json, records, to_json
 
 LINE = {"object": "prices", "kind": "Dict", "key": "Schrauße €", "value": "a\u2028b\r\n"}
 

@@ -1,21 +1,29 @@
-"""`aioraft export` and `aioraft import`: the content of ready-made replicated objects as lines of JSON."""
+"""The content of ready-made replicated objects as JSON: `aioraft get`, `put`, `delete` and `watch` for keys, `export`
+and `import` for whole objects, one line for each value.
+
+Such a value becomes an object with one key that begins with `$`: `{"$bytes": "aGk="}`, `{"$float": "nan"}`, `{"$time":
+"2026-01-31T12:00:00+00:00"}`, and `{"$dict": [[key, value], ...]}` if not all keys are strings.
+"""
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import base64
 import contextlib
 import json
+import math
 import os
 import signal
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Generator, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, cast
 
 from aioraft import _client, _core
 from aioraft._config import Config
-from aioraft._errors import AppliedWithoutResultError, Outcome, RaftError
+from aioraft._errors import AppliedWithoutResultError, ApplyError, Outcome, RaftError
 
 from ._command import (
     CommandError,
@@ -26,17 +34,184 @@ from ._command import (
     add_node_arguments,
     ask,
     client_addresses,
+    connected,
     need,
+    printable,
     seconds,
     status_of,
     tls_of,
 )
-from ._json_lines import LineError, Record, from_json, hashable, kinds, records, to_json
 
 if TYPE_CHECKING:
-    from aioraft.objects import Replicated
+    from aioraft.objects import Dict, Replicated, Update
 
-__all__ = ["COMMANDS"]
+__all__ = ["COMMANDS", "LineError", "Record", "from_json", "hashable", "kinds", "records", "to_json"]
+
+_PAGE = 1000
+"""How many keys one query returns at most."""
+
+
+def _key_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--object",
+        metavar="NAME",
+        default="keys",
+        help="the Dict to use, by its name in objects= of the nodes (default: keys, as `aioraft serve` has it)",
+    )
+    parser.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=seconds,
+        default=10.0,
+        help="give up after this time (default: %(default)g)",
+    )
+    add_cluster_arguments(parser, role="client", addresses=client_addresses)
+
+
+def _with_keys(
+    use: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]], arguments: argparse.Namespace
+) -> ExitStatus:
+    """Connect to the cluster, and call `use` with the dictionary. Raises CommandError."""
+    need("msgspec")
+    from aioraft.objects import Dict  # most commands do not need it
+
+    async def main() -> ExitStatus:
+        tls, seconds = tls_of(arguments), arguments.timeout
+        async with connected(arguments, Config(tls=tls, propose_timeout=seconds, read_timeout=seconds), seconds) as it:
+            return await use(Dict[Any].on(it, arguments.object), arguments)
+
+    try:
+        return asyncio.run(main())
+    except ApplyError as error:
+        raise CommandError(str(error.__cause__ or error), ExitStatus.REFUSED) from error
+    except (RaftError, TypeError) as error:
+        raise CommandError(str(error), status_of(error)) from error
+
+
+# get
+
+
+def _get_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("key", metavar="KEY", nargs="?", help="whose value is printed; without one all keys are")
+    parser.add_argument("--prefix", metavar="TEXT", default="", help="print only keys that begin with this")
+    parser.add_argument(
+        "--stale", action="store_true", help="as the node that is asked has it, also without a majority"
+    )
+    parser.add_argument("--json", action="store_true", help="print JSON")
+    _key_arguments(parser)
+
+
+async def _get(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.key is None:
+        await _list(keys, arguments)
+        return ExitStatus.OK
+    value = await keys.get(arguments.key, stale=arguments.stale)
+    if value is None:
+        raise CommandError(f"there is no key {arguments.key!r}", ExitStatus.REFUSED)
+    sys.stdout.write(f"{_written(value, as_json=arguments.json)}\n")
+    return ExitStatus.OK
+
+
+async def _list(keys: Dict[Any], arguments: argparse.Namespace) -> None:
+    found: list[str] = []
+    while page := await keys.keys(arguments.prefix, found[-1] if found else None, _PAGE, stale=arguments.stale):
+        found += page
+    text = json.dumps(found, indent=2) + "\n" if arguments.json else "".join(f"{printable(key)}\n" for key in found)
+    sys.stdout.write(text)
+
+
+# put
+
+
+def _put_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("key", metavar="KEY", help="where the value is put")
+    parser.add_argument("value", metavar="VALUE", help="a text; - reads it from standard input")
+    parser.add_argument("--json", action="store_true", help="VALUE is JSON, as `aioraft get` prints it")
+    parser.add_argument("--ttl", metavar="SECONDS", type=seconds, help="delete the key after this time")
+    parser.add_argument("--absent", action="store_true", help="only if there is no such key")
+    _key_arguments(parser)
+
+
+async def _put(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    text = sys.stdin.read() if arguments.value == "-" else arguments.value
+    try:
+        value = from_json(json.loads(text), typed=True) if arguments.json else text
+    except json.JSONDecodeError as error:
+        raise CommandError(f"VALUE is no JSON: {error}", ExitStatus.USAGE) from error
+    except (ValueError, RecursionError) as error:
+        raise CommandError(f"VALUE cannot be read: {error}", ExitStatus.USAGE) from error
+    if value is None:
+        raise CommandError(
+            "VALUE is null, which `aioraft get` cannot tell from a key that is not there", ExitStatus.USAGE
+        )
+    if not arguments.absent:
+        await keys.put(arguments.key, value, arguments.ttl)
+    elif not await keys.compare_and_set(arguments.key, None, value, arguments.ttl):
+        raise CommandError(f"there is a key {arguments.key!r} already, and it stays as it is", ExitStatus.REFUSED)
+    return ExitStatus.OK
+
+
+# delete
+
+
+def _delete_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("key", metavar="KEY", help="the key to delete")
+    _key_arguments(parser)
+
+
+async def _delete(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    if not await keys.delete(arguments.key):
+        raise CommandError(f"there is no key {arguments.key!r}", ExitStatus.REFUSED)
+    return ExitStatus.OK
+
+
+# watch
+
+
+def _watch_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys that begin with this")
+    parser.add_argument("--json", action="store_true", help="print a JSON object a line, for each change")
+    _key_arguments(parser)
+
+
+async def _watch(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    async for update in keys.watch(arguments.prefix):
+        sys.stdout.write(_as_object(update) if arguments.json else _as_lines(update))
+        sys.stdout.flush()
+    return ExitStatus.OK
+
+
+def _as_object(update: Update[Any]) -> str:
+    """Format an update as JSON, with the fields of `aioraft.objects.Update`."""
+    items = {key: to_json(value) for key, value in update.items.items()}
+    fields = {"index": update.index, "items": items, "gone": sorted(update.gone)}
+    return json.dumps({**fields, "is_whole": update.is_whole}) + "\n"
+
+
+def _as_lines(update: Update[Any]) -> str:
+    there = [f"{printable(key)} = {printable(_written(value, as_json=False))}\n" for key, value in update.items.items()]
+    return "".join([*there, *(f"{printable(key)} is gone\n" for key in sorted(update.gone))])
+
+
+def _written(value: Any, *, as_json: bool) -> str:
+    """Return a string as it is, unless `as_json` is set, and everything else as JSON."""
+    return value if isinstance(value, str) and not as_json else json.dumps(to_json(value))
+
+
+def _key_command(
+    name: str,
+    summary: str,
+    description: str,
+    add_arguments: Callable[[argparse.ArgumentParser], None],
+    use: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]],
+) -> Subcommand:
+    return Subcommand(
+        name=name,
+        summary=summary,
+        description=description,
+        add_arguments=add_arguments,
+        run=lambda arguments: _with_keys(use, arguments),
+    )
 
 
 def _export_arguments(parser: argparse.ArgumentParser) -> None:
@@ -333,7 +508,7 @@ def _run_import(arguments: argparse.Namespace) -> ExitStatus:
             )
         names = "/".join(arguments.group)
     if lines:
-        asyncio.run(_put(arguments, lines, found))
+        asyncio.run(_put_lines(arguments, lines, found))
     sys.stdout.write(f"{len(lines)} line{'s' if len(lines) != 1 else ''} imported, into {names}\n")
     return ExitStatus.OK
 
@@ -348,7 +523,7 @@ def _read(file: str) -> bytes:
         raise CommandError(f"{file} cannot be read: {error.strerror}", ExitStatus.UNREADABLE) from error
 
 
-async def _put(arguments: argparse.Namespace, lines: list[_Line], found: dict[str, str]) -> None:
+async def _put_lines(arguments: argparse.Namespace, lines: list[_Line], found: dict[str, str]) -> None:
     group: tuple[str, str] | None = arguments.group
     targets: dict[str, Any] = {name: kinds()[kind]() for name, kind in found.items()} if group is None else {}
     timeout, done, last = arguments.timeout, 0, 0
@@ -413,4 +588,168 @@ With --group it puts them into the state of that group, which is created if ther
     run=_run_import,
 )
 
-COMMANDS = (_EXPORT, _IMPORT)
+
+Record: TypeAlias = dict[str, Any]
+"""The JSON object in a line."""
+
+_MARK: Final = "$"
+
+_FORMS: Final = ("$bytes", "$dict", "$float", "$time")
+
+
+def kinds() -> dict[str, Any]:
+    """Return the ready-made classes of replicated objects by their names."""
+    from aioraft import objects  # most commands do not need it
+
+    ready_made = (objects.Counter, objects.Dict, objects.List, objects.Map, objects.Queue, objects.Set)
+    return {kind.__name__: kind for kind in ready_made}
+
+
+class LineError(ValueError):
+    """An error in a line. Its text has the number of the line."""
+
+    def __init__(self, number: int, problem: object) -> None:
+        super().__init__(f"line {number}: {problem}")
+
+
+def to_json(value: Any) -> Any:
+    """Convert a decoded value to one that `json` can write. Raises TypeError if there is no form for it."""
+    match value:
+        case None | bool() | int() | str():
+            return value
+        case float():
+            return value if math.isfinite(value) else {"$float": repr(value)}
+        case bytes():
+            return {"$bytes": base64.b64encode(value).decode()}
+        case datetime():
+            return {"$time": value.isoformat()}
+        case list() | tuple():
+            return [to_json(item) for item in cast("list[Any]", value)]
+        case dict():
+            found = cast("dict[object, Any]", value)
+            if all(isinstance(key, str) and not key.startswith(_MARK) for key in found):
+                return {key: to_json(item) for key, item in found.items()}
+            return {"$dict": [[to_json(key), to_json(item)] for key, item in found.items()]}
+        case _:
+            raise TypeError(f"a {type(value).__name__} has no form in JSON")
+
+
+def from_json(value: Any, *, typed: bool = False) -> Any:
+    """Reverse `to_json`, but return lists for tuples. Raises ValueError for what it never returns.
+
+    In values that people have `typed`, an object such as `{"$ref": "a"}`, which is none of the forms, is an ordinary
+    dict.
+    """
+    if isinstance(value, list):
+        return [from_json(item, typed=typed) for item in cast("list[object]", value)]
+    if not isinstance(value, dict):
+        return value
+    found = cast("dict[str, Any]", value)
+    marked = [key for key in found if key.startswith(_MARK)]
+    if not marked or (typed and (len(found) > 1 or marked[0] not in _FORMS)):
+        return {key: from_json(item, typed=typed) for key, item in found.items()}
+    if len(found) > 1:
+        raise ValueError(f"{marked[0]} stands beside other keys: write such a dict as a $dict")
+    try:
+        return _marked(marked[0], found[marked[0]], typed=typed)
+    except (TypeError, AttributeError) as error:
+        raise ValueError(f"{marked[0]} has a value of another type than it takes") from error
+
+
+def _marked(mark: str, value: Any, *, typed: bool) -> Any:
+    match mark:
+        case "$bytes":
+            return base64.b64decode(value, validate=True)
+        case "$time":
+            return datetime.fromisoformat(value)
+        case "$float" if value in ("nan", "inf", "-inf"):
+            return float(value)
+        case "$dict":
+            return {hashable(from_json(key, typed=typed)): from_json(item, typed=typed) for key, item in value}
+        case _:
+            raise ValueError(f"{mark} is no form of a value: a dict with such a key is written as a $dict")
+
+
+def hashable(key: Any) -> Any:
+    return tuple(hashable(part) for part in cast("list[object]", key)) if isinstance(key, list) else key
+
+
+def records(data: bytes) -> Iterator[tuple[int, Record]]:
+    """Yield the number and the object of each line. The file may have a byte-order mark, UTF-16, UTF-32 or CRLF.
+
+    Raises `LineError`.
+    """
+    try:
+        text = data.decode(json.detect_encoding(data))
+    except UnicodeDecodeError as error:
+        place = data.count(b"\n", 0, error.start) + 1
+        raise LineError(place, "it is not in UTF-8: save the file as UTF-8") from error
+    for number, line in enumerate(text.split("\n"), start=1):
+        if line.strip():
+            yield number, _record(number, line)
+
+
+def _record(number: int, line: str) -> Record:
+    try:
+        found = json.loads(line, parse_constant=_refuse, object_pairs_hook=_once)
+    except (ValueError, RecursionError) as error:
+        raise LineError(number, f"it is no JSON: {error}") from error
+    if not isinstance(found, dict):
+        raise LineError(number, 'it must be an object, such as {"object": "hits", "kind": "Counter", "value": 5}')
+    return cast("Record", found)
+
+
+def _refuse(constant: str) -> Any:
+    raise ValueError(f'{constant} is none of its values: write {{"$float": "{float(constant)!r}"}}')
+
+
+def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        raise ValueError("a key stands twice in an object")
+    return found
+
+
+COMMANDS = (
+    _key_command(
+        "get",
+        "print the value of a key, or all keys",
+        """\
+Prints the value of a key of `aioraft serve`, or of any Dict of a cluster; without KEY, all keys. It sees everything
+that was written before.
+""",
+        _get_arguments,
+        _get,
+    ),
+    _key_command(
+        "put",
+        "write the value of a key",
+        """\
+Writes the value of a key of `aioraft serve`, or of any Dict of a cluster. It is on the disks of a majority when this
+ends with status 0.
+""",
+        _put_arguments,
+        _put,
+    ),
+    _key_command(
+        "delete",
+        "delete a key",
+        """\
+Deletes a key of `aioraft serve`, or of any Dict of a cluster. If there is no such key, it ends with status 5.
+""",
+        _delete_arguments,
+        _delete,
+    ),
+    _key_command(
+        "watch",
+        "print keys and values, then each change",
+        """\
+Prints keys and their values, and then each change as it is made, until Ctrl-C. If its node fails, it continues
+with another one that --node names.
+""",
+        _watch_arguments,
+        _watch,
+    ),
+    _EXPORT,
+    _IMPORT,
+)
