@@ -1,14 +1,40 @@
-"""`aioraft serve`: runs a node that is ready to use."""
+"""`aioraft serve`: its arguments, and its settings from a file and from the environment, which `_serve_example.toml`
+explains.
+"""
 
 from __future__ import annotations
 
 import argparse
+import dataclasses
+import difflib
 import os
+import pathlib
+import re
 import sys
+import tomllib
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, Literal, cast
+
+import aioraft
+from aioraft._config import is_loopback, parse_address
+from aioraft._errors import shown
 
 from ._command import CommandError, ExitStatus, Subcommand, need, node_id
 
-__all__ = ["COMMANDS"]
+__all__ = [
+    "COMMANDS",
+    "KEYS",
+    "OBJECTS",
+    "SECTIONS",
+    "VARIABLE",
+    "Http",
+    "Log",
+    "ServeSettings",
+    "example",
+    "names_nodes",
+    "read_settings",
+    "with_names_of_the_file",
+]
 
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -20,7 +46,6 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
-    from ._serve_settings import VARIABLE, example
 
     if arguments.example:
         sys.stdout.write(example())
@@ -55,3 +80,257 @@ SIGTERM and Ctrl-C close the node cleanly: a leader first transfers leadership.
 )
 
 COMMANDS = (_SERVE,)
+
+
+KEYS: Final = "keys"
+"""The name of the dictionary that every node of `aioraft serve` has: `Dict[str].on(client, "keys")`."""
+
+OBJECTS: Final = ("Counter", "Dict", "List", "Queue", "Set")
+"""The classes of `aioraft.objects` that the section `objects` may name."""
+
+VARIABLE: Final = "AIORAFT_SERVE_"
+"""The prefix of environment variables, before the section and the key."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Http:
+    """The section `http`. Raises `ConfigError`."""
+
+    listen: str = "127.0.0.1:8000"
+    url: str | None = None
+    token: str | None = dataclasses.field(default=None, repr=False)
+    insecure: bool = False
+
+    def __post_init__(self) -> None:
+        from aioraft._web._admin import origin  # `aioraft --help` does not need it
+
+        parse_address("http.listen", self.listen, least_port=0)
+        if self.url is not None and not (isinstance(self.url, str) and origin(self.url)):
+            raise aioraft.ConfigError(f'http.url = {shown(self.url)}: it must be such as "https://node-1.example"')
+        if self.token is not None and not (isinstance(self.token, str) and self.token.isascii() and self.token.strip()):
+            raise aioraft.ConfigError("http.token must be a text in ASCII: a long one that cannot be guessed")
+        if not isinstance(self.insecure, bool):
+            raise aioraft.ConfigError(f"http.insecure = {shown(self.insecure)}: it must be true or false")
+        if not (self.insecure or self.token or self.is_local):
+            raise aioraft.ConfigError(
+                f"http.listen = {self.listen!r}: other machines could read and change the keys there: listen on "
+                "127.0.0.1, set http.token, or http.insecure = true if the network itself is trusted"
+            )
+
+    @property
+    def is_local(self) -> bool:
+        """Whether only this machine can connect."""
+        host, _ = parse_address("http.listen", self.listen, least_port=0)
+        return host == "localhost" or is_loopback(host)
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Log:
+    """The section `log`. Raises `ConfigError`."""
+
+    level: Literal["debug", "info", "warning", "error"] = "info"
+
+    def __post_init__(self) -> None:
+        if self.level not in ("debug", "info", "warning", "error"):
+            raise aioraft.ConfigError(f"log.level = {shown(self.level)}: it must be debug, info, warning or error")
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class ServeSettings:
+    node: dict[str, Any]
+    """The arguments of `aioraft.Node`, except its objects and its `Config`."""
+    config: aioraft.Config
+    http: Http
+    log: Log
+    objects: dict[str, str]
+    """For the name of each object, one of `OBJECTS`."""
+
+
+def _fields(kind: type[Any]) -> tuple[str, ...]:
+    return tuple(field.name for field in dataclasses.fields(kind))
+
+
+SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
+    "node": (
+        *("members", "id", "name", "seeds", "bootstrap_expect"),
+        *("data_dir", "cluster", "listen", "advertise", "client_socket"),
+    ),
+    "http": _fields(Http),
+    "log": _fields(Log),
+    "tls": _fields(aioraft.TLS),
+    "config": tuple(name for name in _fields(aioraft.Config) if name != "tls"),
+}
+"""The keys that each section of the file may have, except `objects`: there users choose the names."""
+
+_ALL: Final = (*SECTIONS, "objects")
+
+_OF_KUBERNETES: Final = re.compile(r".*_(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_(TCP|UDP|SCTP)(_.+)?)?)")
+"""Kubernetes sets such variables in pods, for a Service whose name begins with "aioraft-serve". They are ignored."""
+
+_NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
+"""Names of objects, which are parts of URLs."""
+
+_OPTIONAL: Final = frozenset(field.name for field in dataclasses.fields(aioraft.Config) if "None" in str(field.type))
+"""The keys of `Config` that may be None. TOML has no null, so `false` stands for None there."""
+
+
+def example() -> str:
+    """Return the example file, which explains all sections."""
+    return pathlib.Path(__file__).with_name("_serve_example.toml").read_text(encoding="utf-8")
+
+
+def names_nodes(environment: Mapping[str, str]) -> bool:
+    """Whether the environment says where the nodes are. Then no file is needed."""
+    return any(f"{VARIABLE}NODE_{key}" in environment for key in ("MEMBERS", "SEEDS"))
+
+
+def read_settings(
+    text: str, *, id: int | None = None, name: str | None = None, environment: Mapping[str, str] | None = None
+) -> ServeSettings:
+    """Return the settings in the text of a file. The environment overrides them, and `id` and `name` override both."""
+    said = _parse(text)
+    for section, values in _variables(environment or {}).items():
+        said[section] = said[section] | values
+    node = said["node"]
+    node |= {key: value for key, value in (("id", id), ("name", name)) if value is not None}
+    if "data_dir" not in node:
+        raise aioraft.ConfigError("[node] has no data_dir: name a directory of this node's own")
+    if "id" not in node and "name" not in node:
+        raise aioraft.ConfigError("it does not say which node this is: add --id or --name, or one of them to [node]")
+    known = {key: node.get(key) for key in ("id", "name")}
+    found = {section: _fill(values, known) for section, values in said.items()}
+    return ServeSettings(
+        node=_node(found["node"]),
+        config=_config(found["config"], found["tls"]),
+        http=_http(found["http"]),
+        log=Log(**found["log"]),
+        objects=_objects(found["objects"]),
+    )
+
+
+def with_names_of_the_file(error: Exception | str) -> str:
+    """Rewrite an error or warning about the arguments of `Node` and `Config` with the names that the file has for
+    them.
+    """
+    text = str(error)
+    for python, toml in (
+        ("Config(tls=...)", "the section [tls]"),
+        ("Config(insecure=True)", "insecure = true in [config]"),
+        ("Config.", "config."),
+        ("TLS.", "tls."),
+    ):
+        text = text.replace(python, toml)
+    text = re.sub(r"TLS\((\w+)=(\"[^\"]*\")\)", r"tls.\1 = \2", text)
+    return re.sub(r"\b(True|False|None)\b", lambda found: "true" if found[0] == "True" else "false", text)
+
+
+# Parsing
+
+
+def _parse(text: str) -> dict[str, dict[str, Any]]:
+    """Return the settings of each section. An unknown name is refused, with a similar one that exists."""
+    try:
+        found = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise aioraft.ConfigError(f"it is no TOML: {error}") from error
+    for section, values in found.items():
+        if section not in _ALL:
+            raise aioraft.ConfigError(f"there is no section [{section}]: {_nearest(section, _ALL)}")
+        if not isinstance(values, dict):
+            raise aioraft.ConfigError(f"{section} is a section: write [{section}], and its keys below")
+        for key in cast("dict[str, Any]", values):
+            if section in SECTIONS and key not in SECTIONS[section]:
+                right = next((other for other in SECTIONS if key in SECTIONS[other]), None)
+                hint = _nearest(key, SECTIONS[section]) if right is None else f"it belongs into [{right}]"
+                raise aioraft.ConfigError(f"[{section}] has no key {key}: {hint}")
+    return {section: found.get(section, {}) for section in _ALL}
+
+
+def _variables(environment: Mapping[str, str]) -> dict[str, dict[str, Any]]:
+    """Return the settings from the environment, by section as in `_parse`. Raises `ConfigError` for unknown
+    variables.
+    """
+    found: dict[str, dict[str, Any]] = {}
+    for variable, text in environment.items():
+        section, _, key = variable.removeprefix(VARIABLE).lower().partition("_")
+        if not variable.startswith(VARIABLE) or _OF_KUBERNETES.fullmatch(variable):
+            continue
+        if section not in _ALL or not key or (section in SECTIONS and key not in SECTIONS[section]):
+            known = [f"{VARIABLE}{one}_{key}".upper() for one, keys in SECTIONS.items() for key in keys]
+            near = difflib.get_close_matches(variable, known, 1, 0.85)
+            hint = f"did you mean {near[0]}?" if near else f"it must be {VARIABLE}, a section and a key of the file"
+            raise aioraft.ConfigError(f"the environment has {variable}: {hint}")
+        found.setdefault(section, {})[key] = _read_variable(section, key, text)
+    return found
+
+
+def _read_variable(section: str, key: str, text: str) -> Any:
+    """Parse the value of a variable, in which strings need no quotes."""
+    if key == "token":
+        return text
+    text = text.strip()
+    if key == "seeds":
+        return [part.strip() for part in text.split(",")]
+    if key == "members":
+        return {number.strip(): address.strip() for number, _, address in (it.partition("=") for it in text.split(","))}
+    if section == "config" or key in ("id", "bootstrap_expect", "insecure"):
+        is_flag = text.lower() in ("true", "false")
+        try:
+            return tomllib.loads(f"value = {text.lower() if is_flag else text}")["value"]
+        except tomllib.TOMLDecodeError:
+            pass  # it is a string; if it should be something else, the check of its key says so
+    return text
+
+
+def _nearest(word: str, known: Iterable[str]) -> str:
+    near = difflib.get_close_matches(word, known, 1)
+    return f"did you mean {near[0]}?" if near else f"there are {', '.join(known)}"
+
+
+def _fill(section: dict[str, Any], known: Mapping[str, object]) -> dict[str, Any]:
+    """Replace `{id}` and `{name}` in the strings of a section by the node's id and name."""
+    filled = dict(section)
+    for key, value in section.items():
+        for name, filling in known.items():
+            if isinstance(value, str) and f"{{{name}}}" in value:
+                if filling is None:
+                    text = f"{key} = {shown(value)}" if key != "token" else key
+                    raise aioraft.ConfigError(f"{text} has a {{{name}}}, and this node has no {name}")
+                filled[key] = filled[key].replace(f"{{{name}}}", str(filling))
+    return filled
+
+
+def _node(node: dict[str, Any]) -> dict[str, Any]:
+    members = node.get("members")
+    if isinstance(members, dict):  # TOML has strings as keys
+        by_text = cast("dict[str, Any]", members)
+        node["members"] = {int(key) if key.isdecimal() else key: address for key, address in by_text.items()}
+    return node
+
+
+def _http(http: dict[str, Any]) -> Http:
+    if isinstance(http.get("token"), str):
+        from aioraft._web._admin import sendable  # `aioraft --help` does not need it
+
+        http["token"] = sendable("http.token", http["token"])
+    return Http(**http)
+
+
+def _objects(objects: dict[str, Any]) -> dict[str, str]:
+    for name, kind in objects.items():
+        if name == KEYS:
+            raise aioraft.ConfigError(f"objects.{KEYS} is there always, as a dictionary of texts: choose another name")
+        if not _NAME.fullmatch(name):
+            raise aioraft.ConfigError(f"objects has the name {shown(name)}: use letters, digits, '-' and '_'")
+        if kind not in OBJECTS:
+            raise aioraft.ConfigError(f"objects.{name} = {shown(kind)}: {_nearest(str(kind), OBJECTS)}")
+    return objects
+
+
+def _config(config: dict[str, Any], tls: dict[str, Any]) -> aioraft.Config:
+    if tls and "ca" not in tls:
+        raise aioraft.ConfigError("[tls] has no ca: name the file with the certificates of the CA")
+    given: dict[str, Any] = {
+        key: None if value is False and key in _OPTIONAL else value for key, value in config.items()
+    }
+    return aioraft.Config(**given, tls=aioraft.TLS(**tls) if tls else None)

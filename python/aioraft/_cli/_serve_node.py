@@ -25,8 +25,8 @@ from aioraft.aiohttp import hand_over
 from aioraft.objects import Dict, Replicated
 
 from ._command import CommandError, ExitStatus
+from ._serve import KEYS, VARIABLE, Http, example, names_nodes, read_settings, with_names_of_the_file
 from ._serve_routes import describe, key_routes, make_objects, object_routes, what_objects_have
-from ._serve_settings import KEYS, VARIABLE, Http, example, names_nodes, read_settings, with_names_of_the_file
 
 __all__ = ["DRAIN_S", "make_app", "run"]
 

@@ -17,7 +17,7 @@ from aioraft.objects._replicated import Signature
 from aioraft.objects._values import plain_types
 
 from ._content import to_json
-from ._serve_settings import KEYS
+from ._serve import KEYS
 
 __all__ = ["describe", "key_routes", "make_objects", "object_routes", "what_objects_have"]
 

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from aioraft._cli._serve_settings import example, read_settings
-from aioraft._cli._serve_settings import names_nodes as is_told_by
+from aioraft._cli._serve import example, read_settings
+from aioraft._cli._serve import names_nodes as is_told_by
 from certificates import Authority
 from documents import blocks, commands
 from served import QUICK, Served, serving, three_served

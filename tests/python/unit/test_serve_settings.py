@@ -12,8 +12,8 @@ import pytest
 
 import aioraft
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._serve_settings import SECTIONS, Http, Log, example, read_settings, with_names_of_the_file
-from aioraft._cli._serve_settings import names_nodes as is_told_by
+from aioraft._cli._serve import SECTIONS, Http, Log, example, read_settings, with_names_of_the_file
+from aioraft._cli._serve import names_nodes as is_told_by
 from test_cli import command
 
 NODE = '[node]\nid = 1\nmembers = {1 = "127.0.0.1:7401"}\ndata_dir = "data/{id}"\n'
