@@ -21,8 +21,7 @@ from yarl import URL
 import aioraft
 from aioraft._cli import _serve_node
 from aioraft._cli._serve import Http
-from aioraft._cli._serve_node import make_app
-from aioraft._cli._serve_routes import _encoded, make_objects
+from aioraft._cli._serve_node import _encoded, make_app, make_objects
 from aioraft.testing import TEST_CONFIG
 from processes import make_random, reserved_addresses
 
