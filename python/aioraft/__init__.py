@@ -11,12 +11,11 @@
 | `aioraft._cli` | the command `aioraft`, also `python -m aioraft` |
 | `aioraft._web`, `aioraft._patroni` | the dashboard and other HTTP pages; Patroni's store |
 
-Start reading at `_node`: `Node` checks its arguments with `_checks` and `_config`, binds its address and gets its id
-with `_start`, and passes everything else to the core, which is the class `Core` of the extension module `_core`.
-`_calls` has the methods that `Node` shares with `Client`. `_entries`, `_leadership`, `_changes`, `_status` and
-`_metrics` turn the core's futures and figures into the results of these methods. The core calls `_state_machine`,
-`_snapshots`, `_copies`, which compares the state with that of other nodes, and `_outcomes`, which encodes results for
-clients.
+Start reading at `_node`: `Node` checks its arguments with `_config`, binds its address and gets its id with `_start`,
+and passes everything else to the core, which is the class `Core` of the extension module `_core`. `_calls` has the
+methods that `Node` shares with `Client`. `_pacing`, `_leadership`, `_changes`, `_status` and `_metrics` turn the core's
+futures and figures into the results of these methods. The core calls `_state_machine`, which also compares the state
+with that of other nodes, `_snapshots`, and `_outcomes`, which encodes results for clients.
 
 From the first release on, a public class must stay in its module, because pickles name the module.
 

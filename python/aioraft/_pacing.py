@@ -1,5 +1,4 @@
-"""Paces calls: they wait for room, do long work in slices, pause if they keep failing, and can be cancelled or time
-out.
+"""Paces calls: they wait for room, work in slices, pause if they keep failing, and end when cancelled or timed out.
 
 Programs often retry at once, whatever the error: `while True: try: ... except Exception: pass`. A stopped node refuses
 calls without waiting, so such a loop would never return control to the event loop. Therefore, once the calls of a task

@@ -367,8 +367,8 @@ _HOP_BY_HOP: Final = frozenset(
 )
 _CONNECT_TIMEOUT_S: Final = 2.0
 _SILENCE_S: Final = 5.0
-"""How long the forwarder waits for data from a leader that is gone. A frozen process may be gone while its machine keeps
-the connection open."""
+"""How long the forwarder waits for data from a leader that is gone. A frozen process may be gone while its machine
+keeps the connection open."""
 _LOOK_S: Final = 0.5
 
 _log: Final = logging.getLogger("aioraft.web")

@@ -1,8 +1,8 @@
 """The command line tool `aioraft`, which looks after data directories and clusters.
 
 Each command is one of the `COMMANDS` of a module, which is imported when that command is called. `_command` has what
-all commands share, and `_nodes` how they connect to a cluster. `_serve` imports its parts only when it runs:
-`_serve_settings`, `_serve_node` (the process) and `_serve_routes` (its HTTP routes).
+all commands share, such as how they connect to a cluster. `_serve` reads the settings of `aioraft serve`, and imports
+`_serve_node`, the process with its HTTP routes, only when it runs.
 
 A command writes its result to standard output, as a table or, with `--json`, for scripts. If it fails, it raises a
 `CommandError`: one sentence for standard error, and an exit status that says what kind of error it is.

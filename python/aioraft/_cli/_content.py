@@ -1,8 +1,8 @@
 """The content of ready-made replicated objects as JSON: `aioraft get`, `put`, `delete` and `watch` for keys, `export`
 and `import` for whole objects, one line for each value.
 
-Such a value becomes an object with one key that begins with `$`: `{"$bytes": "aGk="}`, `{"$float": "nan"}`, `{"$time":
-"2026-01-31T12:00:00+00:00"}`, and `{"$dict": [[key, value], ...]}` if not all keys are strings.
+A value that JSON does not have becomes an object with one key that begins with `$`: `{"$bytes": "aGk="}`, `{"$float":
+"nan"}`, `{"$time": "2026-01-31T12:00:00+00:00"}`, and `{"$dict": [[key, value], ...]}` if not all keys are strings.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Commands for data directories: `aioraft inspect` shows one; `recover`, `backup` and `restore` continue a lost cluster
 from one, or from a backup.
 
-With `--json`, later versions may print more keys; existing ones keep their names and meaning.
+With `inspect --json`, later versions may print more keys; existing ones keep their names and meaning.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Patroni's configuration store on aioraft, which `aioraft-patroni` uses for the section `raft:`.
+"""`aioraft-patroni` and the like: Patroni's own commands, with aioraft as their store for the section `raft:`.
 
-docs/patroni.md says how to use it. Patroni imports the module `patroni.dcs.raft`, which `_commands` replaces by `raft`,
-a client of the Raft cluster. This machine's node runs in a process of its own: `_node` has its program, settings and
-replicated keys, and keeps it running. `_password` derives certificates from the password in the section.
+docs/patroni.md says how to use them. Patroni imports the module `patroni.dcs.raft`, which these commands replace by
+`raft`, a client of the Raft cluster. This machine's node runs in a process of its own: `_node` has its program,
+settings and replicated keys, and keeps it running. `_password` derives certificates from the password in the section.
 """
 
 from __future__ import annotations

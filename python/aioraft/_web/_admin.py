@@ -5,11 +5,13 @@ Requests that change the leader or the members, or take a snapshot, need the tok
 adds by itself, and no cookie replaces it. So a page of another site, open in the same browser, cannot make such
 requests.
 
-So a dashboard that is opened after a failure shows what led to it.
+`Recorder` keeps the last 15 minutes of the node's state, so a dashboard that is opened after a failure shows what led
+to it.
 
-The status of a refusal says what became of the call that failed. After 503 it has changed nothing, and a later attempt
-may succeed. After 504 it may have changed something, or may still do so. The text goes to the web application's
-clients, so it contains no node and no address. These are in the error itself, which is logged.
+`refusal` is the answer if a handler does not catch an error of aioraft. Its status says what became of the call that
+failed. After 503 it has changed nothing, and a later attempt may succeed. After 504 it may have changed something, or
+may still do so. The text goes to the web application's clients, so it contains no node and no address. These are in the
+error itself, which is logged.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 `DistributedLock` and `LeaderElection` are classes for frameworks that take locks and elections as plug-ins.
 
-Inside, `_coordinates` has the methods above, which `Node` and `Client` inherit. `_lock` and `_timer` are built on
-`_claims`, which acquires and renews locks, and measures how long they last.
+Inside, `aioraft._calls` has the methods above. `_lock` and `_timer` are built on `_holders`, which acquires and renews
+locks, and measures on `_clock` how long they last.
 """
 
 from ._drop_in import DistributedLock, LeaderElection, LeadershipChecker, LeaderTask

@@ -8,9 +8,9 @@ async with aioraft.Node(..., objects={"stock": stock}):
 
 Needs the extra `objects`. docs/objects.md has the guarantees, and says how a class may change later.
 
-Inside, `_objects` applies log entries: it finds the command that an entry names, and decodes the arguments by the types
-that the class declares (`_schema`, `_codec`). `_caller` proposes calls, in versions that all voters know; `_remote`
-does so for clients. `_snapshot` takes and restores snapshots.
+Inside, `_objects` applies log entries: it finds the command that an entry names, and decodes the arguments (`_values`)
+by the types that the class declares (`_replicated`). It also takes and restores snapshots. `_caller` sends the calls of
+nodes and clients, in versions that all voters know.
 """
 
 from ._objects import Objects, ObjectsMismatch

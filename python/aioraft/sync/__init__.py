@@ -20,7 +20,7 @@ Deadlines, which `timeout=None` removes where a call takes `timeout`:
   `name=` have none. Ctrl-C, or `close()` from another thread, ends them.
 
 `_names` has the classes. `_wrapping` makes their blocking methods from asynchronous ones, which run in an event loop on
-a thread of its own, in `_loop_thread`.
+a thread of its own.
 """
 
 from ._names import (

@@ -1,6 +1,7 @@
 """The blocking classes, replicated objects included, under the names of the asynchronous ones that they wrap.
 
-For type checkers, a replicated object has the class that the nodes use, marked as `Blocking`. At run time it is a `Proxy`.
+For type checkers, a replicated object has the class that the nodes use, marked as `Blocking`. At run time it is a
+`Proxy`.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ interrupt. `asyncio.run_coroutine_threadsafe` does the same with a socket, a fut
 the loop. Each of them releases the GIL, for which all other threads then compete.
 
 A forked child has none of its parent's threads, and would wait for ever for a lock that one of them held. So each
-process creates its own objects of this module.
+process creates its own `LoopThread`.
 """
 
 from __future__ import annotations
