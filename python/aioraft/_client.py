@@ -10,21 +10,19 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from . import _core, _outcomes
 from ._calls import Calls, wait_uninterrupted
-from ._checks import check_cluster, check_socket_path, parse_address
-from ._config import Config, check_timeout
+from ._config import Config, check_cluster, check_socket_path, check_timeout, parse_address
 from ._core import Entry
-from ._entries import APPLICATION
 from ._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, shown
 from ._metrics import Metrics
-from ._tasks import paced_calls
+from ._pacing import APPLICATION, paced_calls
 from .coordination._holders import check_seconds
-from .objects._remote import Remote
+from .objects._caller import Remote
 from .objects._replicated import Replicated
 
 __all__ = ["Client", "Reader", "ask_host", "connect"]
 
 if TYPE_CHECKING:
-    from ._remote_groups import ClientGroups
+    from ._groups import ClientGroups
 
 S = TypeVar("S")
 T = TypeVar("T", bound=Replicated)
@@ -155,7 +153,7 @@ class Client(Calls[Any]):
         self._remote.has_ended = True
         try:
             if self._groups:
-                from ._remote_groups import close_all
+                from ._groups import close_all
 
                 own += await close_all([group for groups in self._groups for group in groups._connections.all_open()])
         except BaseException:  # it closes although this call is cancelled
@@ -188,7 +186,7 @@ class Client(Calls[Any]):
         `make` is the same as on the nodes, and says what `Group.state` is. Its state stays on the nodes. Another call
         with the same arguments returns the same object, with its connections. Raises `ConfigError`.
         """
-        from ._remote_groups import ClientGroups  # needed only by programs with groups
+        from ._groups import ClientGroups  # needed only by programs with groups
 
         for groups in self._groups:
             if (groups._kind, groups._make) == (kind, make):

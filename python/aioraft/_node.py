@@ -13,13 +13,12 @@ from typing import Any, Never, Required, TypedDict, TypeVar, Unpack, overload
 
 from ._calls import ReplicaCalls, wait_uninterrupted
 from ._changes import ChangesMembers, check_metadata
-from ._checks import check_cluster, check_data_dir, check_id, check_members, check_reachable, check_socket_path
-from ._config import Config
-from ._copies import ComparedMachine
+from ._config import Config, check_cluster, check_data_dir, check_id, check_members, check_reachable, check_socket_path
 from ._core import Core, Faults
 from ._errors import ConfigError, NodeClosedError, RaftError, WrongLoopError
 from ._groups import Groups, NodeGroups
 from ._metrics import Metrics
+from ._pacing import paced_calls
 from ._start import (
     Place,
     Seeds,
@@ -30,9 +29,8 @@ from ._start import (
     check_listen,
     check_seeds,
 )
-from ._state_machine import StateMachine, ask_durable, claim, has_batch, has_snapshot
+from ._state_machine import ComparedMachine, StateMachine, ask_durable, claim, has_batch, has_snapshot
 from ._status import GroupInfo, GroupOrder
-from ._tasks import paced_calls
 from .objects._objects import Objects
 from .objects._replicated import Replicated
 

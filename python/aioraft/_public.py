@@ -5,7 +5,6 @@ from ._changes import AddLearner, Change, Demote, MemberInfo, MembershipChange, 
 from ._client import Client, connect
 from ._config import DEFAULT_TIMEOUT, TLS, Config, DefaultTimeout, Timeout
 from ._core import Entry
-from ._entries import Commits, Data
 from ._errors import (
     AppliedWithoutResultError,
     ApplyError,
@@ -35,7 +34,7 @@ from ._errors import (
     TransferTimeoutError,
     WrongLoopError,
 )
-from ._groups import Group, Groups
+from ._groups import ClientGroups, Group, Groups
 from ._leadership import Leadership, LeadershipChanges, Leading, Term
 from ._metrics import (
     ClientMetrics,
@@ -51,7 +50,7 @@ from ._metrics import (
     SnapshotProgress,
 )
 from ._node import Node
-from ._remote_groups import ClientGroups
+from ._pacing import Commits, Data
 from ._snapshots import SnapshotData
 from ._state_machine import StateMachine
 from ._status import GroupCounts, GroupInfo, GroupOrder, PeerState, PeerStatus, Role, Status

@@ -19,12 +19,10 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from typing import Any, TypeAlias, TypeVar
 
 from ._calls import Calls
-from ._checks import warn_if_milliseconds
+from ._config import warn_if_milliseconds
 from ._errors import RaftError
-from ._web._admin import Admin
-from ._web._exchange import SLOW_READER_S, Answer, Request, refusal
+from ._web._admin import SLOW_READER_S, Admin, Answer, Recorder, Request, refusal
 from ._web._leaving import hand_over, handle_signals_first, running
-from ._web._watch import Watch
 
 __all__ = ["admin", "hand_over", "lifespan"]
 
@@ -75,7 +73,7 @@ def lifespan(
                         yield state
             finally:
                 undo()
-                Watch.of(node).end()
+                Recorder.of(node).end()
 
     return live
 

@@ -1,8 +1,8 @@
 """The command line tool `aioraft`, which looks after data directories and clusters.
 
 Each command is one of the `COMMANDS` of a module, which is imported when that command is called. `_command` has what
-all commands share, and `_nodes` how they connect to a cluster. `_serve` imports its parts only when it runs:
-`_serve_settings`, `_serve_node` (the process) and `_serve_routes` (its HTTP routes).
+all commands share, such as how they connect to a cluster. `_serve` reads the settings of `aioraft serve`, and imports
+`_serve_node`, the process with its HTTP routes, only when it runs.
 
 A command writes its result to standard output, as a table or, with `--json`, for scripts. If it fails, it raises a
 `CommandError`: one sentence for standard error, and an exit status that says what kind of error it is.
@@ -22,35 +22,31 @@ from typing import Final, NoReturn
 
 import aioraft
 
-from ._command import Command, CommandError, Parser, Status, near
+from ._command import CommandError, ExitStatus, Parser, Subcommand, near
 
 __all__ = ["commands", "main", "run"]
 
 _MODULES: Final = {
-    "_inspect": ("inspect",),
-    "_recover": ("recover", "backup", "restore"),
-    "_members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot"),
-    "_groups": ("groups",),
+    "_data_dir": ("inspect", "recover", "backup", "restore"),
+    "_members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot", "groups"),
     "_top": ("top",),
-    "_export": ("export", "import"),
-    "_lock": ("lock", "elect"),
-    "_locks": ("locks", "clients"),
+    "_locks": ("lock", "elect", "locks", "clients"),
     "_bench": ("bench",),
     "_serve": ("serve",),
-    "_keys": ("get", "put", "delete", "watch"),
-    "_completion": ("completion",),
+    "_content": ("get", "put", "delete", "watch", "export", "import"),
+    "_command": ("completion",),
 }
 """The modules, and the commands of each, in the order of `aioraft --help`."""
 
 
-def commands(typed: Sequence[str] = ()) -> list[Command]:
+def commands(typed: Sequence[str] = ()) -> list[Subcommand]:
     """Import the module of the command that `typed` begins with, and return its commands.
 
     Return all commands if `typed` begins with none of them. Scripts and probes call `aioraft` often, and importing
     all modules takes several times as long as what most commands do.
     """
     named = [module for module, names in _MODULES.items() if typed and typed[0] in names]
-    found: list[Command] = []
+    found: list[Subcommand] = []
     for module in named or _MODULES:
         found += importlib.import_module(f".{module}", __name__).COMMANDS
     return found
@@ -80,7 +76,7 @@ def run() -> NoReturn:
         os.dup2(
             os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno()
         )  # otherwise Python tries to write again at exit, and reports another error
-        status = Status.UNREADABLE
+        status = ExitStatus.UNREADABLE
     sys.exit(status)
 
 
@@ -105,7 +101,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     Raises SystemExit for `--help`, `--version` and wrong arguments.
     """
     parsed = _parse(sys.argv[1:] if arguments is None else list(arguments))
-    command: Command = parsed.command
+    command: Subcommand = parsed.command
     try:
         return command.run(parsed)
     except CommandError as error:
@@ -125,7 +121,7 @@ def _parse(typed: list[str]) -> argparse.Namespace:
 
 
 def _parser(typed: Sequence[str] = ()) -> Parser:
-    statuses = "\n".join(f"  {status.value}  {status.meaning}" for status in Status)
+    statuses = "\n".join(f"  {status.value}  {status.meaning}" for status in ExitStatus)
     parser = Parser(
         prog="aioraft",
         description="Looks after the nodes of an aioraft cluster, and what they keep on disk.",

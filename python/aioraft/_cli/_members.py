@@ -1,35 +1,55 @@
-"""`aioraft status` and `members` show a running cluster; `add`, `remove`, `snapshot` and others act on it."""
+"""Commands for a running cluster: `aioraft status`, `members` and `groups` show it; `add`, `remove`, `snapshot` and
+others act on it.
+"""
 
 from __future__ import annotations
 
 import argparse
+import dataclasses
 import json
 import sys
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, TypeAlias, TypedDict, cast
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias, TypedDict, cast
 
 from aioraft._admin import AdminError
-from aioraft._status import failures_tolerated
+from aioraft._status import ORDERS, GroupInfo, GroupRow, failures_tolerated, group_info_from_core
 
-from ._command import Command, CommandError, Status, columns, of_bytes, sections
-from ._groups import add_group_argument
-from ._nodes import add_node_arguments, ask, ids_of, member, node_address, node_id, status_of_admin
+from ._command import (
+    CommandError,
+    ExitStatus,
+    Subcommand,
+    add_group_argument,
+    add_node_arguments,
+    ask,
+    columns,
+    connecting,
+    count,
+    ids_of,
+    member,
+    node_address,
+    node_id,
+    of_bytes,
+    printable,
+    sections,
+    status_of_admin,
+    utf8_text,
+)
 
 if TYPE_CHECKING:
     from aioraft import _core
 
-__all__ = ["COMMANDS", "GroupCounts", "Member", "Members", "NodeStatus", "Peer", "StatusAnswer", "role_of"]
+__all__ = ["COMMANDS", "CountedGroups", "Member", "Members", "NodeStatus", "Peer", "StatusAnswer", "role_of"]
 
 
 def _arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=5)
 
 
-def _show_status(arguments: argparse.Namespace) -> Status:
+def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     figures = ask(arguments, _look, changes=False)
     text = json.dumps(figures, indent=2) + "\n" if arguments.json else sections(_parts(figures))
     sys.stdout.write(text)
-    return Status.UNWELL if figures["leader"] is None else Status.OK
+    return ExitStatus.UNWELL if figures["leader"] is None else ExitStatus.OK
 
 
 def _look(client: _core.AdminClient, timeout: float) -> StatusAnswer:
@@ -44,7 +64,7 @@ def _look(client: _core.AdminClient, timeout: float) -> StatusAnswer:
     }
 
 
-_STATUS = Command(
+_STATUS = Subcommand(
     name="status",
     summary="show how a running node is",
     description="""\
@@ -90,7 +110,7 @@ def _voters(figures: StatusAnswer) -> str:
     return f"{connected} of {voters} are connected; failures tolerated: {spare}"
 
 
-def _groups(counts: GroupCounts) -> str:
+def _groups(counts: CountedGroups) -> str:
     text = f"{counts['known']}; this node leads {counts['led']}"
     if counts["leaderless"]:
         text += f"; {counts['leaderless']} without a leader"
@@ -129,14 +149,14 @@ def _ms(nanoseconds: int) -> str:
     return f"{nanoseconds / 1e6:.1f} ms"
 
 
-def _show_members(arguments: argparse.Namespace) -> Status:
+def _show_members(arguments: argparse.Namespace) -> ExitStatus:
     found = cast("Members", ask(arguments, lambda client, timeout: client.members(timeout), changes=False))
-    lines = [json.dumps(found, indent=2)] if arguments.json else columns(_table(found))
+    lines = [json.dumps(found, indent=2)] if arguments.json else columns(_table_of_members(found))
     sys.stdout.write("".join(f"{line}\n" for line in lines))
-    return Status.OK
+    return ExitStatus.OK
 
 
-_MEMBERS = Command(
+_MEMBERS = Subcommand(
     name="members",
     summary="show who belongs to a running cluster",
     description="""\
@@ -148,7 +168,7 @@ several nodes it asks the first that can be reached.
 )
 
 
-def _table(found: Members) -> Iterator[tuple[object, ...]]:
+def _table_of_members(found: Members) -> Iterator[tuple[object, ...]]:
     has_metadata = any(it["metadata"] for it in found["members"])
     yield ("node", "address", "role", "connection", "identity", *(("metadata",) if has_metadata else ()))
     for it in found["members"]:
@@ -174,7 +194,7 @@ class Peer(TypedDict):
     state: str | None
 
 
-class GroupCounts(TypedDict):
+class CountedGroups(TypedDict):
     """How many groups there are: fields of `aioraft.GroupCounts`."""
 
     known: int
@@ -215,7 +235,7 @@ class NodeStatus(TypedDict):
     fsync_last_ns: int
     fsync_max_ns: int
     log_bytes: int
-    groups: GroupCounts | None
+    groups: CountedGroups | None
     """None from a node of an older version."""
     peers: list[Peer]
 
@@ -276,13 +296,13 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=30)
 
 
-def _add(arguments: argparse.Namespace) -> Status:
+def _add(arguments: argparse.Namespace) -> ExitStatus:
     earlier = _earlier(arguments)
     number = arguments.id if earlier is None else earlier["id"]
     (added,) = _change(arguments, [("add", number, arguments.address, dict(arguments.metadata))])
     if not arguments.json:
         sys.stdout.write(f"node {added} {_state(arguments.address, added, earlier)}\n")
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _state(address: str, number: int, earlier: Member | None) -> str:
@@ -304,7 +324,7 @@ def _earlier(arguments: argparse.Namespace) -> Member | None:
             raise CommandError(
                 f"node {it['id']} is a member already, reached at {it['address']}: leave out --id to have the cluster "
                 "choose another one",
-                Status.REFUSED,
+                ExitStatus.REFUSED,
             )
     for it in found["members"]:
         if it["address"] == arguments.address:
@@ -314,7 +334,8 @@ def _earlier(arguments: argparse.Namespace) -> Member | None:
             # A new node may take the address of one that is gone.
             if it["connected"]:
                 raise CommandError(
-                    f"node {it['id']} runs at {it['address']}: give the new one an address of its own", Status.REFUSED
+                    f"node {it['id']} runs at {it['address']}: give the new one an address of its own",
+                    ExitStatus.REFUSED,
                 )
     return None
 
@@ -327,24 +348,24 @@ def _ids_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=30)
 
 
-def _promote(arguments: argparse.Namespace) -> Status:
+def _promote(arguments: argparse.Namespace) -> ExitStatus:
     return _each(arguments, "promote", "votes now")
 
 
-def _demote(arguments: argparse.Namespace) -> Status:
+def _demote(arguments: argparse.Namespace) -> ExitStatus:
     return _each(arguments, "demote", "is a learner now, and does not vote")
 
 
-def _remove(arguments: argparse.Namespace) -> Status:
+def _remove(arguments: argparse.Namespace) -> ExitStatus:
     return _each(arguments, "remove", "is no member any more, and its id is never used again")
 
 
-def _each(arguments: argparse.Namespace, action: str, done: str) -> Status:
+def _each(arguments: argparse.Namespace, action: str, done: str) -> ExitStatus:
     wanted = ids_of(arguments, arguments.ids)
     ids = _change(arguments, [(action, number, "", {}) for number in wanted], force=arguments.force)
     if not arguments.json:
         sys.stdout.write("".join(f"node {number} {done}\n" for number in ids))
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _change(arguments: argparse.Namespace, changes: list[_Change], *, force: bool = False) -> list[int]:
@@ -372,14 +393,14 @@ def _transfer_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=10)
 
 
-def _transfer(arguments: argparse.Namespace) -> Status:
+def _transfer(arguments: argparse.Namespace) -> ExitStatus:
     to = None if arguments.to is None else ids_of(arguments, [arguments.to])[0]
     leader = ask(arguments, lambda client, timeout: client.transfer_leader(to, timeout, arguments.group), changes=True)
     if to is not None and leader != to:
-        raise CommandError(f"node {leader} leads, not node {to}: another hand-over came first", Status.REFUSED)
+        raise CommandError(f"node {leader} leads, not node {to}: another hand-over came first", ExitStatus.REFUSED)
     what = "" if arguments.group is None else " group {1!r} of {0!r}".format(*arguments.group)
     sys.stdout.write(json.dumps({"leader": leader}) + "\n" if arguments.json else f"node {leader} leads{what}\n")
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _snapshot_arguments(parser: argparse.ArgumentParser) -> None:
@@ -387,7 +408,7 @@ def _snapshot_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=60)
 
 
-def _take_snapshot(arguments: argparse.Namespace) -> Status:
+def _take_snapshot(arguments: argparse.Namespace) -> ExitStatus:
     def take(client: _core.AdminClient, timeout: float) -> tuple[int, int, list[tuple[str, AdminError]]]:
         index = client.snapshot(timeout, arguments.group)
         groups = [] if arguments.group else _copies_on(client, timeout)
@@ -404,7 +425,7 @@ def _take_snapshot(arguments: argparse.Namespace) -> Status:
     if arguments.json:
         text = json.dumps({"index": index} | ({"groups": groups} if groups else {}))
     sys.stdout.write(f"{text}\n")
-    return Status.OK
+    return ExitStatus.OK
 
 
 def _copies_on(client: _core.AdminClient, timeout: float) -> list[tuple[str, str]]:
@@ -437,10 +458,121 @@ def _of_groups(
 _SNAPSHOTS_AT_ONCE = 16
 
 
+def _groups_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--kind", type=utf8_text, default="", help="list only groups of this kind")
+    parser.add_argument(
+        "--name", metavar="TEXT", type=utf8_text, default="", help="list only groups with this text in their names"
+    )
+    parser.add_argument(
+        "--sort", choices=ORDERS, default="name", help="what to sort by: the largest or busiest come first"
+    )
+    parser.add_argument("--limit", metavar="COUNT", type=count, help="list no more groups than this")
+    add_node_arguments(parser, timeout=10)
+
+
+class _FoundGroups(NamedTuple):
+    """What one node knows."""
+
+    node: int
+    rows: list[GroupRow]
+    trouble: str | None = None
+    """Why it did not answer."""
+
+
+def _show_groups(arguments: argparse.Namespace) -> ExitStatus:
+    def look(client: _core.AdminClient, timeout: float) -> tuple[_FoundGroups, Members]:
+        rows = client.groups(arguments.kind, arguments.name, timeout)
+        return _FoundGroups(cast("int", client.status(timeout)["id"]), rows), cast("Members", client.members(timeout))
+
+    first, members = ask(arguments, look, changes=False)
+    answers = [first]
+    if any(copy is None for *_, copy in first.rows):
+        others = [it for it in members["members"] if it["connected"] and it["id"] != first.node]
+        answers += _ask_others(others, connecting(arguments), arguments)
+    groups = sorted(_merged(answers), key=_KEYS[arguments.sort])
+    shown = groups[: arguments.limit]
+    troubles = [f"node {one.node} does not list its groups: {one.trouble}" for one in answers if one.trouble]
+    if arguments.json:
+        found = {"groups": [dataclasses.asdict(it) for it in shown], "found": len(groups), "troubles": troubles}
+        lines = [json.dumps(found, indent=2)]
+    else:
+        lines = (
+            columns(_table_of_groups(shown))
+            if shown
+            else ["there is no such group" if arguments.kind or arguments.name else "there are no groups"]
+        )
+        lines += [f"and {len(groups) - len(shown)} more"] if len(shown) < len(groups) else []
+        lines += [printable(trouble) for trouble in troubles]
+    sys.stdout.write("".join(f"{line}\n" for line in lines))
+    return ExitStatus.OK
+
+
+def _ask_others(
+    members: Sequence[Member], connect: Callable[[str], _core.AdminClient], arguments: argparse.Namespace
+) -> Iterator[_FoundGroups]:
+    """Ask all nodes at once, so that the timeouts of those that do not answer do not add up."""
+    from concurrent.futures import ThreadPoolExecutor  # most commands do not need it
+
+    def ask_one(member: Member) -> _FoundGroups:
+        try:
+            client = connect(member["address"])
+            return _FoundGroups(member["id"], client.groups(arguments.kind, arguments.name, arguments.timeout))
+        except AdminError as error:
+            return _FoundGroups(member["id"], [], str(error))
+
+    with ThreadPoolExecutor(max(1, len(members))) as threads:
+        yield from threads.map(ask_one, members)
+
+
+def _merged(answers: Sequence[_FoundGroups]) -> list[GroupInfo]:
+    """Return the groups that the first node knows, each with what the first node with a copy says of it."""
+    found = {row[0]: group_info_from_core(row, answers[0].node) for row in answers[0].rows}
+    for answer in answers[1:]:
+        for row in answer.rows:
+            known = found.get(row[0])
+            if known is not None and known.node is None:
+                found[row[0]] = group_info_from_core(row, answer.node)
+    return list(found.values())
+
+
+_KEYS: dict[str, Callable[[GroupInfo], tuple[object, ...]]] = {
+    "name": lambda it: (it.kind, it.name),
+    "size": lambda it: (-(it.size_bytes or 0), it.kind, it.name),
+    "rate": lambda it: (-(it.commands_per_s or 0), it.kind, it.name),
+}
+
+
+def _table_of_groups(groups: Sequence[GroupInfo]) -> Iterator[tuple[object, ...]]:
+    has_failures = any(it.has_failed for it in groups)
+    yield ("kind", "name", "leader", "members", "size", "commands/s", *(("state",) if has_failures else ()))
+    for it in groups:
+        leader = "-" if it.leader is None else str(it.leader)
+        members = ",".join(map(str, it.members))
+        size = "-" if it.size_bytes is None else of_bytes(it.size_bytes)
+        rate = "-" if it.commands_per_s is None else f"{it.commands_per_s:.1f}"
+        state = f"has failed on node {it.node}: see its log, and restart it" if it.has_failed else ""
+        yield (it.kind, it.name, leader, members, size, rate, *((state,) if has_failures else ()))
+
+
+_GROUPS = Subcommand(
+    name="groups",
+    summary="list the groups of a cluster, with their leaders, sizes and rates",
+    description="""\
+Lists the groups of a cluster: their leaders, their members, what each takes in the log and in snapshots of the node
+that is asked, and how many commands a second that node has applied to it lately.
+
+A node knows this of the groups of which it has a copy. For other groups, the other nodes are asked as well. "-" stands
+for what is not known, such as the leader of a group that has none.
+""",
+    add_arguments=_groups_arguments,
+    run=_show_groups,
+)
+
+
 COMMANDS = (
     _STATUS,
     _MEMBERS,
-    Command(
+    Subcommand(
         name="add",
         summary="let a new node join a running cluster",
         description="""\
@@ -450,7 +582,7 @@ id, its address, and the members that are there already. Ids of removed nodes ar
         add_arguments=_add_arguments,
         run=_add,
     ),
-    Command(
+    Subcommand(
         name="promote",
         summary="give learners a vote",
         description="""\
@@ -459,7 +591,7 @@ Gives learners a vote when they have caught up. Those that have not caught up in
         add_arguments=_ids_arguments,
         run=_promote,
     ),
-    Command(
+    Subcommand(
         name="demote",
         summary="take the vote of members",
         description="""\
@@ -468,7 +600,7 @@ Makes voters learners: they follow the log and do not vote. A leader first trans
         add_arguments=_ids_arguments,
         run=_demote,
     ),
-    Command(
+    Subcommand(
         name="remove",
         summary="remove members from a running cluster for good",
         description="""\
@@ -479,7 +611,7 @@ majority of the voters is refused, because nothing could be changed after it.
         add_arguments=_ids_arguments,
         run=_remove,
     ),
-    Command(
+    Subcommand(
         name="transfer",
         summary="transfer leadership to another node",
         description="""\
@@ -491,7 +623,7 @@ The nodes spread the leaders of groups by themselves: with --group, another node
         add_arguments=_transfer_arguments,
         run=_transfer,
     ),
-    Command(
+    Subcommand(
         name="snapshot",
         summary="have a node take a snapshot",
         description="""\
@@ -501,4 +633,5 @@ is compacted behind them. Every node takes its own: of several nodes, the first 
         add_arguments=_snapshot_arguments,
         run=_take_snapshot,
     ),
+    _GROUPS,
 )

@@ -16,12 +16,12 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, MutableM
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from .._errors import NodeClosedError
-from .._tasks import paced_call
+from .._pacing import paced_call
 
 if TYPE_CHECKING:
-    from ._remote import Remote
+    from ._caller import Remote
     from ._replicated import Replicated
-    from ._table import Table
+    from ._values import Table
 
 __all__ = [
     "GONE",

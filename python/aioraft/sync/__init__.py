@@ -20,26 +20,32 @@ Deadlines, which `timeout=None` removes where a call takes `timeout`:
   `name=` have none. Ctrl-C, or `close()` from another thread, ends them.
 
 `_names` has the classes. `_wrapping` makes their blocking methods from asynchronous ones, which run in an event loop on
-a thread of its own, in `_loop_thread`.
+a thread of its own.
 """
 
 from ._names import (
+    Blocking,
     Calls,
     Client,
     ClientGroups,
     Commits,
+    Counter,
+    Dict,
     Election,
     Group,
     Groups,
     Leading,
+    List,
     Lock,
+    Map,
     Node,
+    Queue,
+    Set,
     Term,
     Tick,
     Timer,
     connect,
 )
-from ._objects import Blocking, Counter, Dict, List, Map, Queue, Set
 from ._wrapping import Steps
 
 __all__ = [

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._cli._command import Status
-from aioraft._cli._inspect import Report
+from aioraft._cli._command import ExitStatus as Status
+from aioraft._cli._data_dir import Report
 from aioraft.testing.plugin import RaftCluster
 from machines import Kept
 from rooms import Room

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._cli._command import Status
-from aioraft._cli._recover import Recovery
+from aioraft._cli._command import ExitStatus as Status
+from aioraft._cli._data_dir import Recovery
 from aioraft.testing.plugin import RaftCluster
 from processes import DEADLINE_S, reserved_addresses
 from rooms import Room, groups_of, open_on_all

@@ -15,9 +15,10 @@ import msgspec
 import pytest
 
 import aioraft
-from aioraft._entries import OBJECT
-from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table, _schema
-from aioraft.objects._codec import head
+from aioraft._pacing import OBJECT
+from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table
+from aioraft.objects import _replicated as _schema
+from aioraft.objects._values import head
 from machines import Adder, Kept
 from replicas import Replicas, alone, snapshot
 

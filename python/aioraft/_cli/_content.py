@@ -1,0 +1,755 @@
+"""The content of ready-made replicated objects as JSON: `aioraft get`, `put`, `delete` and `watch` for keys, `export`
+and `import` for whole objects, one line for each value.
+
+A value that JSON does not have becomes an object with one key that begins with `$`: `{"$bytes": "aGk="}`, `{"$float":
+"nan"}`, `{"$time": "2026-01-31T12:00:00+00:00"}`, and `{"$dict": [[key, value], ...]}` if not all keys are strings.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import base64
+import contextlib
+import json
+import math
+import os
+import signal
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, cast
+
+from aioraft import _client, _core
+from aioraft._config import Config
+from aioraft._errors import AppliedWithoutResultError, ApplyError, Outcome, RaftError
+
+from ._command import (
+    CommandError,
+    ExitStatus,
+    Subcommand,
+    add_cluster_arguments,
+    add_group_argument,
+    add_node_arguments,
+    ask,
+    client_addresses,
+    connected,
+    need,
+    printable,
+    seconds,
+    status_of,
+    tls_of,
+)
+
+if TYPE_CHECKING:
+    from aioraft.objects import Dict, Replicated, Update
+
+__all__ = ["COMMANDS", "LineError", "Record", "from_json", "hashable", "kinds", "records", "to_json"]
+
+_PAGE = 1000
+"""How many keys one query returns at most."""
+
+
+def _key_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--object",
+        metavar="NAME",
+        default="keys",
+        help="the Dict to use, by its name in objects= of the nodes (default: keys, as `aioraft serve` has it)",
+    )
+    parser.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=seconds,
+        default=10.0,
+        help="give up after this time (default: %(default)g)",
+    )
+    add_cluster_arguments(parser, role="client", addresses=client_addresses)
+
+
+def _with_keys(
+    use: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]], arguments: argparse.Namespace
+) -> ExitStatus:
+    """Connect to the cluster, and call `use` with the dictionary. Raises CommandError."""
+    need("msgspec")
+    from aioraft.objects import Dict  # most commands do not need it
+
+    async def main() -> ExitStatus:
+        tls, seconds = tls_of(arguments), arguments.timeout
+        async with connected(arguments, Config(tls=tls, propose_timeout=seconds, read_timeout=seconds), seconds) as it:
+            return await use(Dict[Any].on(it, arguments.object), arguments)
+
+    try:
+        return asyncio.run(main())
+    except ApplyError as error:
+        raise CommandError(str(error.__cause__ or error), ExitStatus.REFUSED) from error
+    except (RaftError, TypeError) as error:
+        raise CommandError(str(error), status_of(error)) from error
+
+
+# get
+
+
+def _get_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("key", metavar="KEY", nargs="?", help="whose value is printed; without one all keys are")
+    parser.add_argument("--prefix", metavar="TEXT", default="", help="print only keys that begin with this")
+    parser.add_argument(
+        "--stale", action="store_true", help="as the node that is asked has it, also without a majority"
+    )
+    parser.add_argument("--json", action="store_true", help="print JSON")
+    _key_arguments(parser)
+
+
+async def _get(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.key is None:
+        await _list(keys, arguments)
+        return ExitStatus.OK
+    value = await keys.get(arguments.key, stale=arguments.stale)
+    if value is None:
+        raise CommandError(f"there is no key {arguments.key!r}", ExitStatus.REFUSED)
+    sys.stdout.write(f"{_written(value, as_json=arguments.json)}\n")
+    return ExitStatus.OK
+
+
+async def _list(keys: Dict[Any], arguments: argparse.Namespace) -> None:
+    found: list[str] = []
+    while page := await keys.keys(arguments.prefix, found[-1] if found else None, _PAGE, stale=arguments.stale):
+        found += page
+    text = json.dumps(found, indent=2) + "\n" if arguments.json else "".join(f"{printable(key)}\n" for key in found)
+    sys.stdout.write(text)
+
+
+# put
+
+
+def _put_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("key", metavar="KEY", help="where the value is put")
+    parser.add_argument("value", metavar="VALUE", help="a text; - reads it from standard input")
+    parser.add_argument("--json", action="store_true", help="VALUE is JSON, as `aioraft get` prints it")
+    parser.add_argument("--ttl", metavar="SECONDS", type=seconds, help="delete the key after this time")
+    parser.add_argument("--absent", action="store_true", help="only if there is no such key")
+    _key_arguments(parser)
+
+
+async def _put(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    text = sys.stdin.read() if arguments.value == "-" else arguments.value
+    try:
+        value = from_json(json.loads(text), typed=True) if arguments.json else text
+    except json.JSONDecodeError as error:
+        raise CommandError(f"VALUE is no JSON: {error}", ExitStatus.USAGE) from error
+    except (ValueError, RecursionError) as error:
+        raise CommandError(f"VALUE cannot be read: {error}", ExitStatus.USAGE) from error
+    if value is None:
+        raise CommandError(
+            "VALUE is null, which `aioraft get` cannot tell from a key that is not there", ExitStatus.USAGE
+        )
+    if not arguments.absent:
+        await keys.put(arguments.key, value, arguments.ttl)
+    elif not await keys.compare_and_set(arguments.key, None, value, arguments.ttl):
+        raise CommandError(f"there is a key {arguments.key!r} already, and it stays as it is", ExitStatus.REFUSED)
+    return ExitStatus.OK
+
+
+# delete
+
+
+def _delete_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("key", metavar="KEY", help="the key to delete")
+    _key_arguments(parser)
+
+
+async def _delete(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    if not await keys.delete(arguments.key):
+        raise CommandError(f"there is no key {arguments.key!r}", ExitStatus.REFUSED)
+    return ExitStatus.OK
+
+
+# watch
+
+
+def _watch_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys that begin with this")
+    parser.add_argument("--json", action="store_true", help="print a JSON object a line, for each change")
+    _key_arguments(parser)
+
+
+async def _watch(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    async for update in keys.watch(arguments.prefix):
+        sys.stdout.write(_as_object(update) if arguments.json else _as_lines(update))
+        sys.stdout.flush()
+    return ExitStatus.OK
+
+
+def _as_object(update: Update[Any]) -> str:
+    """Format an update as JSON, with the fields of `aioraft.objects.Update`."""
+    items = {key: to_json(value) for key, value in update.items.items()}
+    fields = {"index": update.index, "items": items, "gone": sorted(update.gone)}
+    return json.dumps({**fields, "is_whole": update.is_whole}) + "\n"
+
+
+def _as_lines(update: Update[Any]) -> str:
+    there = [f"{printable(key)} = {printable(_written(value, as_json=False))}\n" for key, value in update.items.items()]
+    return "".join([*there, *(f"{printable(key)} is gone\n" for key in sorted(update.gone))])
+
+
+def _written(value: Any, *, as_json: bool) -> str:
+    """Return a string as it is, unless `as_json` is set, and everything else as JSON."""
+    return value if isinstance(value, str) and not as_json else json.dumps(to_json(value))
+
+
+def _key_command(
+    name: str,
+    summary: str,
+    description: str,
+    add_arguments: Callable[[argparse.ArgumentParser], None],
+    use: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]],
+) -> Subcommand:
+    return Subcommand(
+        name=name,
+        summary=summary,
+        description=description,
+        add_arguments=add_arguments,
+        run=lambda arguments: _with_keys(use, arguments),
+    )
+
+
+def _export_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("objects", metavar="OBJECT", nargs="*", help="names of the objects (default: all)")
+    add_node_arguments(parser, timeout=60, json=False)
+    add_group_argument(parser)
+
+
+def _run_export(arguments: argparse.Namespace) -> ExitStatus:
+    need("msgspec")
+    found = _take(arguments)
+    unknown = [name for name in arguments.objects if name not in found.names]
+    if unknown:
+        raise CommandError(
+            f"the nodes have no object {unknown[0]!r}: they have {_listed(found.names)}", ExitStatus.REFUSED
+        )
+    wanted = arguments.objects or sorted(found.names)
+    left_out = [name for name in wanted if name not in found.targets]
+    if left_out and arguments.objects:
+        raise CommandError(_not_exportable(left_out), ExitStatus.REFUSED)
+    for name in wanted:
+        for record in found.records(name):
+            sys.stdout.write(f"{json.dumps(record)}\n")
+    if left_out:
+        raise CommandError(f"{_not_exportable(left_out)}; all others are written", ExitStatus.REFUSED)
+    return ExitStatus.OK
+
+
+def _take(arguments: argparse.Namespace) -> _FoundObjects:
+    """Read the objects from a temporary backup, so that all of them are as of the same log entry."""
+    import tempfile  # most commands do not need it
+
+    group: tuple[str, str] | None = arguments.group
+    with (
+        _signals_as_exceptions(),
+        # An interrupted download may still write for a moment.
+        tempfile.TemporaryDirectory(prefix="aioraft-export-", ignore_cleanup_errors=True) as folder,
+    ):
+        file = os.path.join(folder, "backup")
+        try:
+            *_, groups = ask(
+                arguments, lambda client, timeout: client.backup(file, False, False, timeout, group), changes=False
+            )
+            if groups:
+                sys.stderr.write(
+                    f"aioraft export: groups are left out (there are {len(groups)}): --group KIND/NAME writes one, and "
+                    "`aioraft backup` saves all\n"
+                )
+            chunks = iter(_core.read_backup(file, group is not None))
+            return _FoundObjects(chunks, "the nodes have" if group is None else f"{'/'.join(group)} has")
+        except (OSError, RaftError) as error:
+            raise CommandError(str(error), ExitStatus.UNREADABLE) from error
+
+
+@contextlib.contextmanager
+def _signals_as_exceptions() -> Generator[None, None, None]:
+    """Let Ctrl-C and SIGTERM end the command by an exception, after which temporary files are removed."""
+
+    def end(number: int, _: object) -> None:
+        raise SystemExit(128 + number)  # as a shell shows the end by this signal
+
+    handlers = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: end}
+    if threading.current_thread() is not threading.main_thread():
+        handlers = {}
+    before = {number: signal.signal(number, handler) for number, handler in handlers.items()}
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
+def _listed(names: set[str]) -> str:
+    return ", ".join(map(repr, sorted(names))) or "none"
+
+
+def _not_exportable(names: list[str]) -> str:
+    return (
+        f"{_listed(set(names))} cannot be exported: this command knows only the ready-made classes of its own version; "
+        "`aioraft backup` saves everything"
+    )
+
+
+class _FoundObjects:
+    """The objects in a backup."""
+
+    def __init__(self, chunks: Iterator[bytes], who_has: str) -> None:
+        """Raises `CommandError` if there are none. `who_has` begins its message."""
+        from aioraft.objects._objects import _BEGINNING
+        from aioraft.objects._values import decoder
+
+        decode = decoder(Any)
+        beginning = next(chunks, b"")
+        if not beginning.startswith(_BEGINNING):
+            raise CommandError(f"{who_has} no replicated objects: `aioraft backup` takes all", ExitStatus.REFUSED)
+        head = decode(beginning[len(_BEGINNING) :])
+        self._now: float = head["timestamp_ns"] / 1e9
+        self.targets: dict[str, Replicated] = {}
+        """The objects of ready-made classes, by their names."""
+        known: dict[str, Any] = {}
+        for versions in head["nodes"].values():
+            known |= versions
+        self.names = set(known)
+        for name, versions in known.items():
+            self._begin(name, versions)
+            self._fill(name, head["new"].get(name, {}))
+        for chunk in chunks:
+            match decode(chunk):
+                case ["object", name, _, fields]:
+                    self._fill(name, fields)
+                case ["rows", name, table, keys, values]:
+                    self._fill(name, {}, table)
+                    if name in self.targets:
+                        getattr(self.targets[name], table)._restore(keys, values)
+                case _:  # the state machine beside the objects
+                    break
+
+    def _begin(self, name: str, versions: Any) -> None:
+        """Create the object, if a ready-made class has exactly these commands."""
+        from aioraft.objects._caller import Methods
+
+        for kind in kinds().values():
+            target = kind()
+            if Methods({"": target}).versions()[""] == versions:
+                self.targets[name] = target
+
+    def _fill(self, name: str, fields: dict[str, bytes], *tables: str) -> None:
+        """Set fields. An object with fields or tables that its class lacks is not a ready-made one."""
+        self.names.add(name)
+        target = self.targets.get(name)
+        if target is None:
+            return
+        schema = target._schema()
+        known = {"", *schema.fields, *schema.tables}  # the field "" is for what `save` returns
+        if not known >= {*fields, *tables}:
+            del self.targets[name]
+            return
+        for field, data in fields.items():
+            if field:
+                setattr(target, field, schema.fields[field](data))
+
+    def records(self, name: str) -> Iterator[Record]:
+        """Return the lines of an object. Raises `CommandError` for a value that cannot be written."""
+        if name not in self.targets:
+            return
+        target, kind = self.targets[name], type(self.targets[name]).__name__
+        for record in self._items[kind](self, target):
+            try:
+                yield {"object": name, "kind": kind, **{key: to_json(value) for key, value in record.items()}}
+            except TypeError as error:
+                raise CommandError(f"{name!r} cannot be exported: {error}", ExitStatus.REFUSED) from error
+
+    def _of_dict(self, target: Any) -> Iterator[Record]:
+        for key, value in target._items.items():
+            ends = {"ttl": self._left(target._ends[key])} if key in target._ends else {}
+            yield {"key": key, "value": value, **ends}
+
+    def _of_queue(self, target: Any) -> Iterator[Record]:
+        """Return the items of a queue. Leased ones are not done, so they are included."""
+        for number in sorted(target._items):
+            priority, item = target._items[number]
+            later = {"delay": self._left(target._ends[number])} if number in target._delayed else {}
+            yield {"value": item, "priority": priority, **later}
+        if target._failed:
+            sys.stderr.write(
+                f"aioraft export: {len(target._failed)} items of a queue that were set aside after too many attempts "
+                "are left out: see Queue.retry_failed\n"
+            )
+
+    def _left(self, ends: float) -> float:
+        return max(ends - self._now, 0.001)
+
+    _items: ClassVar[dict[str, Callable[[_FoundObjects, Any], Iterator[Record]]]] = {
+        "Counter": lambda _, target: iter([{"value": target.total}]),
+        "Dict": _of_dict,
+        "List": lambda _, target: (
+            {"value": target._items[target._first + index]} for index in range(len(target._items))
+        ),
+        "Map": lambda _, target: ({"key": key, "value": value} for key, value in target._items.values()),
+        "Queue": _of_queue,
+        "Set": lambda _, target: ({"value": element} for element in target.elements),
+    }
+    """Functions that return the items of an object, by its class."""
+
+
+_EXPORT = Subcommand(
+    name="export",
+    summary="write replicated objects as lines of JSON",
+    description="""\
+Writes the content of ready-made replicated objects to standard output, a line of JSON for each item: all of them as of
+one moment, with everything that was committed before.
+
+With --group it writes the state of that group, whose lines have the object name "state".
+""",
+    add_arguments=_export_arguments,
+    run=_run_export,
+)
+
+
+_LINES_TOGETHER: Final = 500
+_CHARACTERS_TOGETHER: Final = 64 * 1024
+"""How many lines and characters one command contains at most, unless a single line is longer."""
+
+_TAKES: Final = {
+    "Counter": ("value",),
+    "Dict": ("key", "value", "ttl?"),
+    "List": ("value",),
+    "Map": ("key", "value"),
+    "Queue": ("value", "priority?", "delay?"),
+    "Set": ("value",),
+}
+"""The keys in a line, by the class of its object; those with ? may be missing."""
+
+
+def _import_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("file", metavar="FILE", help="what `aioraft export` has written; - for standard input")
+    add_cluster_arguments(parser, role="client", addresses=client_addresses)
+    parser.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=seconds,
+        default=30.0,
+        help="give up after this time without progress (default: %(default)g)",
+    )
+    add_group_argument(parser)
+
+
+class _Line:
+    """A line of the file. It is checked as far as possible without the cluster."""
+
+    def __init__(self, number: int, record: Record) -> None:
+        self.number = number
+        self.object, self.kind = record.pop("object", None), record.pop("kind", None)
+        if not isinstance(self.object, str):
+            raise LineError(number, "it does not say which object it belongs to: see `aioraft export`")
+        if self.kind not in _TAKES:
+            raise LineError(number, f"its kind is {self.kind!r}, and must be one of {', '.join(_TAKES)}")
+        takes = _TAKES[self.kind]
+        if not {it for it in takes if it[-1] != "?"} <= record.keys() <= {it.rstrip("?") for it in takes}:
+            raise LineError(number, f"a line of a {self.kind} has object, kind, {', '.join(takes)} (? may be missing)")
+        try:
+            self.given = {key: from_json(value) for key, value in record.items()}
+            self.key = hashable(self.given.get("key"))
+            self.is_alone = self.kind == "Queue" or "ttl" in self.given or not _has_hash(self.key)
+            """Whether it needs a command of its own."""
+            self.characters = len(json.dumps(record))
+        except (ValueError, TypeError) as error:
+            raise LineError(number, error) from error
+        except RecursionError as error:
+            raise LineError(number, "its values are nested too deeply") from error
+        if self.kind == "Dict" and not isinstance(self.given["key"], str):
+            raise LineError(number, "a key of a Dict is a text: other keys are for a Map")
+
+
+def _has_hash(key: object) -> bool:
+    try:
+        hash(key)
+    except TypeError:
+        return False
+    return True
+
+
+_PUTS: Final[dict[str, Callable[[Any, list[dict[str, Any]]], Awaitable[Any]]]] = {
+    "Counter": lambda target, given: target.set(given[-1]["value"]),
+    "Dict": lambda target, given: target.update({it["key"]: it["value"] for it in given}, ttl=given[0].get("ttl")),
+    "List": lambda target, given: target.extend([it["value"] for it in given]),
+    "Map": lambda target, given: (
+        target.update({hashable(it["key"]): it["value"] for it in given}) if len(given) > 1 else target.put(**given[0])
+    ),
+    "Queue": lambda target, given: target.put(
+        **{"item" if key == "value" else key: it for key, it in given[0].items()}
+    ),
+    "Set": lambda target, given: target.update([it["value"] for it in given]),
+}
+"""Functions that put items into an object with one command, by its class."""
+
+
+def _run_import(arguments: argparse.Namespace) -> ExitStatus:
+    need("msgspec")
+    data = _read(arguments.file)
+    found: dict[str, str] = {}
+    try:
+        lines = [_Line(number, record) for number, record in records(data)]
+        for line in lines:
+            if found.setdefault(line.object, line.kind) != line.kind:
+                raise LineError(line.number, f"{line.object!r} is a {line.kind}, and was a {found[line.object]} before")
+    except LineError as error:
+        raise CommandError(f"{error}; nothing was imported", ExitStatus.USAGE) from error
+    names = ", ".join(map(repr, found)) or "no object"
+    if arguments.group is not None and lines:
+        if len(found) > 1:
+            raise CommandError(
+                f"a group has one object, and the file has {names}; nothing was imported", ExitStatus.USAGE
+            )
+        names = "/".join(arguments.group)
+    if lines:
+        asyncio.run(_put_lines(arguments, lines, found))
+    sys.stdout.write(f"{len(lines)} line{'s' if len(lines) != 1 else ''} imported, into {names}\n")
+    return ExitStatus.OK
+
+
+def _read(file: str) -> bytes:
+    try:
+        if file == "-":
+            return sys.stdin.buffer.read()
+        with open(file, "rb") as opened:
+            return opened.read()
+    except OSError as error:
+        raise CommandError(f"{file} cannot be read: {error.strerror}", ExitStatus.UNREADABLE) from error
+
+
+async def _put_lines(arguments: argparse.Namespace, lines: list[_Line], found: dict[str, str]) -> None:
+    group: tuple[str, str] | None = arguments.group
+    targets: dict[str, Any] = {name: kinds()[kind]() for name, kind in found.items()} if group is None else {}
+    timeout, done, last = arguments.timeout, 0, 0
+    tls = tls_of(arguments)
+    try:
+        config = Config(tls=tls, propose_timeout=timeout, read_timeout=timeout)
+        async with _client.connect(
+            arguments.nodes, cluster=arguments.cluster, config=config, objects=targets, timeout=timeout
+        ) as client:
+            if group is not None:
+                [(name, kind)] = found.items()
+                targets[name] = (await client.groups(group[0], kinds()[kind]).open(group[1])).state
+            for name, kind in found.items():
+                # A second import of the same file would add all items once more.
+                if kind in ("List", "Queue") and (size := await targets[name].size()):
+                    raise ValueError(
+                        f"{name!r} has {size} items already, and these would come behind them: empty it first"
+                    )
+            for together in _together(lines):
+                last = together[-1].number
+                with contextlib.suppress(AppliedWithoutResultError):
+                    await _PUTS[together[0].kind](targets[together[0].object], [line.given for line in together])
+                done = last
+    except (RaftError, TypeError, ValueError, OverflowError) as error:
+        so_far = f"the lines up to {done} are imported" if done else "nothing was imported"
+        if last > done and isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
+            so_far = f"the lines up to {last} may be imported: compare before you repeat it"
+        raise CommandError(f"{error}; {so_far}", status_of(error)) from error
+
+
+def _together(lines: list[_Line]) -> Iterator[list[_Line]]:
+    """Divide the lines into batches, one for each command."""
+    batch: list[_Line] = []
+    keys: set[Any] = set()
+    characters = 0
+    for line in lines:
+        is_full = len(batch) >= _LINES_TOGETHER or characters + line.characters > _CHARACTERS_TOGETHER
+        is_other = line.is_alone or (batch and (batch[-1].is_alone or line.object != batch[-1].object))
+        # To Python 1, 1.0 and True are the same key, and to a Map different ones.
+        if batch and (is_full or is_other or (line.kind == "Map" and line.key in keys)):
+            yield batch
+            batch, characters = [], 0
+            keys.clear()
+        batch.append(line)
+        if not line.is_alone:
+            keys.add(line.key)
+        characters += line.characters
+    if batch:
+        yield batch
+
+
+_IMPORT = Subcommand(
+    name="import",
+    summary="put exported lines into replicated objects",
+    description="""\
+Puts the items that `aioraft export` has written into the objects of the same names. Values of existing keys are
+replaced, and everything else stays.
+
+With --group it puts them into the state of that group, which is created if there is none.
+""",
+    add_arguments=_import_arguments,
+    run=_run_import,
+)
+
+
+Record: TypeAlias = dict[str, Any]
+"""The JSON object in a line."""
+
+_MARK: Final = "$"
+
+_FORMS: Final = ("$bytes", "$dict", "$float", "$time")
+
+
+def kinds() -> dict[str, Any]:
+    """Return the ready-made classes of replicated objects by their names."""
+    from aioraft import objects  # most commands do not need it
+
+    ready_made = (objects.Counter, objects.Dict, objects.List, objects.Map, objects.Queue, objects.Set)
+    return {kind.__name__: kind for kind in ready_made}
+
+
+class LineError(ValueError):
+    """An error in a line. Its text has the number of the line."""
+
+    def __init__(self, number: int, problem: object) -> None:
+        super().__init__(f"line {number}: {problem}")
+
+
+def to_json(value: Any) -> Any:
+    """Convert a decoded value to one that `json` can write. Raises TypeError if there is no form for it."""
+    match value:
+        case None | bool() | int() | str():
+            return value
+        case float():
+            return value if math.isfinite(value) else {"$float": repr(value)}
+        case bytes():
+            return {"$bytes": base64.b64encode(value).decode()}
+        case datetime():
+            return {"$time": value.isoformat()}
+        case list() | tuple():
+            return [to_json(item) for item in cast("list[Any]", value)]
+        case dict():
+            found = cast("dict[object, Any]", value)
+            if all(isinstance(key, str) and not key.startswith(_MARK) for key in found):
+                return {key: to_json(item) for key, item in found.items()}
+            return {"$dict": [[to_json(key), to_json(item)] for key, item in found.items()]}
+        case _:
+            raise TypeError(f"a {type(value).__name__} has no form in JSON")
+
+
+def from_json(value: Any, *, typed: bool = False) -> Any:
+    """Reverse `to_json`, but return lists for tuples. Raises ValueError for what it never returns.
+
+    In values that people have `typed`, an object such as `{"$ref": "a"}`, which is none of the forms, is an ordinary
+    dict.
+    """
+    if isinstance(value, list):
+        return [from_json(item, typed=typed) for item in cast("list[object]", value)]
+    if not isinstance(value, dict):
+        return value
+    found = cast("dict[str, Any]", value)
+    marked = [key for key in found if key.startswith(_MARK)]
+    if not marked or (typed and (len(found) > 1 or marked[0] not in _FORMS)):
+        return {key: from_json(item, typed=typed) for key, item in found.items()}
+    if len(found) > 1:
+        raise ValueError(f"{marked[0]} stands beside other keys: write such a dict as a $dict")
+    try:
+        return _marked(marked[0], found[marked[0]], typed=typed)
+    except (TypeError, AttributeError) as error:
+        raise ValueError(f"{marked[0]} has a value of another type than it takes") from error
+
+
+def _marked(mark: str, value: Any, *, typed: bool) -> Any:
+    match mark:
+        case "$bytes":
+            return base64.b64decode(value, validate=True)
+        case "$time":
+            return datetime.fromisoformat(value)
+        case "$float" if value in ("nan", "inf", "-inf"):
+            return float(value)
+        case "$dict":
+            return {hashable(from_json(key, typed=typed)): from_json(item, typed=typed) for key, item in value}
+        case _:
+            raise ValueError(f"{mark} is no form of a value: a dict with such a key is written as a $dict")
+
+
+def hashable(key: Any) -> Any:
+    return tuple(hashable(part) for part in cast("list[object]", key)) if isinstance(key, list) else key
+
+
+def records(data: bytes) -> Iterator[tuple[int, Record]]:
+    """Yield the number and the object of each line. The file may have a byte-order mark, UTF-16, UTF-32 or CRLF.
+
+    Raises `LineError`.
+    """
+    try:
+        text = data.decode(json.detect_encoding(data))
+    except UnicodeDecodeError as error:
+        place = data.count(b"\n", 0, error.start) + 1
+        raise LineError(place, "it is not in UTF-8: save the file as UTF-8") from error
+    for number, line in enumerate(text.split("\n"), start=1):
+        if line.strip():
+            yield number, _record(number, line)
+
+
+def _record(number: int, line: str) -> Record:
+    try:
+        found = json.loads(line, parse_constant=_refuse, object_pairs_hook=_once)
+    except (ValueError, RecursionError) as error:
+        raise LineError(number, f"it is no JSON: {error}") from error
+    if not isinstance(found, dict):
+        raise LineError(number, 'it must be an object, such as {"object": "hits", "kind": "Counter", "value": 5}')
+    return cast("Record", found)
+
+
+def _refuse(constant: str) -> Any:
+    raise ValueError(f'{constant} is none of its values: write {{"$float": "{float(constant)!r}"}}')
+
+
+def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        raise ValueError("a key stands twice in an object")
+    return found
+
+
+COMMANDS = (
+    _key_command(
+        "get",
+        "print the value of a key, or all keys",
+        """\
+Prints the value of a key of `aioraft serve`, or of any Dict of a cluster; without KEY, all keys. It sees everything
+that was written before.
+""",
+        _get_arguments,
+        _get,
+    ),
+    _key_command(
+        "put",
+        "write the value of a key",
+        """\
+Writes the value of a key of `aioraft serve`, or of any Dict of a cluster. It is on the disks of a majority when this
+ends with status 0.
+""",
+        _put_arguments,
+        _put,
+    ),
+    _key_command(
+        "delete",
+        "delete a key",
+        """\
+Deletes a key of `aioraft serve`, or of any Dict of a cluster. If there is no such key, it ends with status 5.
+""",
+        _delete_arguments,
+        _delete,
+    ),
+    _key_command(
+        "watch",
+        "print keys and values, then each change",
+        """\
+Prints keys and their values, and then each change as it is made, until Ctrl-C. If its node fails, it continues
+with another one that --node names.
+""",
+        _watch_arguments,
+        _watch,
+    ),
+    _EXPORT,
+    _IMPORT,
+)
