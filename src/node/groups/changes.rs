@@ -1,0 +1,168 @@
+//! The next membership changes of a group: pure functions of its members and those of the cluster.
+
+use raft::eraftpb::ConfState;
+
+use crate::engine::group_table::Placement;
+use crate::engine::membership::{Change, Member, Membership, CHANGES_MAX};
+use crate::engine::{GroupId, NodeId};
+
+/// The next changes, in one step, with which a group gets the members of its cluster; none if it has them. `conf` has the
+/// cluster's voters and learners. They may be outdated on this node, so a member is removed only if it is known to leave
+/// the cluster.
+pub(super) fn next_changes(
+    group: GroupId,
+    (members, votes): (&Membership, &ConfState),
+    (cluster, conf): (&Membership, &ConfState),
+    is_connected: impl Fn(NodeId) -> bool,
+) -> Vec<Change> {
+    // All groups created before `leaves_since` retire the member, even if they lack it: a node that lags behind could
+    // still add it.
+    let leaves = |member: &Member| group < member.leaves_since;
+    let is_new = |id: &NodeId| !members.members.contains_key(id) && !members.retired.contains(*id);
+    let joins = |member: &Member| leaves(member) || member.leaves_since == 0 && member.identity != 0;
+    let added = cluster.members.iter().filter(|(id, member)| is_new(id) && joins(member));
+    let added = added.map(|(id, Member { identity, .. })| {
+        let member = Member { identity: *identity, ..Member::default() };
+        Change::AddLearner { id: *id, member }
+    });
+    // The founders of a group are known without their data directories, which a promotion needs.
+    let unbound = members.members.iter().filter(|(id, member)| member.identity == 0 && votes.learners.contains(id));
+    let bound = unbound.filter_map(|(id, _)| {
+        let identity = cluster.members.get(id)?.identity;
+        (identity != 0).then(|| Change::Update { id: *id, identity, address: String::new(), metadata: None })
+    });
+    let details = added.chain(bound).take(CHANGES_MAX).collect::<Vec<_>>();
+    if !details.is_empty() {
+        return details;
+    }
+    let is_gone = |id: &NodeId| cluster.retired.contains(*id) || cluster.members.get(id).is_some_and(leaves);
+    // A leader that loses its vote transfers leadership to one that votes already.
+    let has_successor = votes.voters.iter().any(|id| conf.voters.contains(id) && !is_gone(id));
+    let removed = members.members.keys().filter(|id| has_successor && is_gone(id)).map(|id| Change::Remove(*id));
+    // A disconnected learner would delay all changes.
+    let promoted = conf.voters.iter().filter(|id| votes.learners.contains(id) && !is_gone(id) && is_connected(**id));
+    let demoted = conf.learners.iter().filter(|id| has_successor && votes.voters.contains(id) && !is_gone(id));
+    let changed = promoted.map(|id| Change::Promote(*id)).chain(demoted.map(|id| Change::Demote(*id)));
+    changed.chain(removed).take(CHANGES_MAX).collect()
+}
+
+/// The same for a group that is only on some members. A new host first learns, and gets its vote in the same step in which
+/// a former one loses its own.
+pub(super) fn next_moves(
+    placement: &Placement,
+    (members, votes): (&Membership, &ConfState),
+    cluster: &Membership,
+    is_connected: impl Fn(NodeId) -> bool,
+) -> Vec<Change> {
+    let is_host = |id: &NodeId| placement.hosts.contains(id);
+    let has_replica = |id: &NodeId| votes.voters.contains(id) || votes.learners.contains(id);
+    let is_bound = |id: &NodeId| members.members.get(id).is_some_and(|member| member.identity != 0);
+    let learns = |id: &&NodeId| !has_replica(id) || votes.learners.contains(id) && !is_bound(id);
+    let added = placement.hosts.iter().filter(learns).filter_map(|id| {
+        let identity = cluster.members.get(id)?.identity;
+        let member = Member { identity, ..Member::default() };
+        (identity != 0).then_some(Change::AddLearner { id: *id, member })
+    });
+    let mut changes = added.collect::<Vec<_>>();
+    if changes.is_empty() {
+        let promoted = placement.hosts.iter().filter(|id| votes.learners.contains(id) && is_connected(**id));
+        let promoted = promoted.collect::<Vec<_>>();
+        // A leader that leaves transfers leadership to one that votes already.
+        let has_successor = placement.hosts.iter().any(|id| votes.voters.contains(id));
+        let is_complete =
+            has_successor && placement.hosts.iter().all(|id| votes.voters.contains(id) || promoted.contains(&id));
+        let former = votes.voters.iter().chain(&votes.learners).filter(|id| is_complete && !is_host(id));
+        let gone = members.members.keys().filter(|id| cluster.retired.contains(**id) && !has_replica(id));
+        changes.extend(promoted.iter().map(|id| Change::Promote(**id)));
+        changes.extend(former.map(|id| Change::Withdraw(*id)).chain(gone.map(|id| Change::Remove(*id))));
+    }
+    // A leader that does not know the newest placement yet must not undo these changes.
+    if !changes.is_empty() || !placement.leaving.is_empty() && members.placement < placement.version {
+        changes.insert(0, Change::Follow(placement.version));
+    }
+    changes.truncate(CHANGES_MAX);
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::formation::Identities;
+
+    fn conf(voters: &[NodeId], learners: &[NodeId]) -> ConfState {
+        ConfState { voters: voters.to_vec(), learners: learners.to_vec(), ..Default::default() }
+    }
+
+    fn members(ids: &[NodeId]) -> Membership {
+        let identities = ids.iter().map(|id| (*id, u128::from(*id))).collect::<Identities>();
+        Membership::founded(ids, &identities)
+    }
+
+    #[test]
+    fn a_group_gets_the_members_of_its_cluster_step_by_step() {
+        let (three, four) = (members(&[1, 2, 3]), members(&[1, 2, 3, 4]));
+        let next = |group: (&Membership, &ConfState), cluster: (&Membership, &ConfState)| {
+            next_changes(7, group, cluster, |id| id != 9)
+        };
+        let voters = conf(&[1, 2, 3, 4], &[]);
+        let added = next((&three, &conf(&[1, 2, 3], &[])), (&four, &voters));
+        assert!(matches!(added.as_slice(), [Change::AddLearner { id: 4, member }] if member.identity == 4));
+        let learns = conf(&[1, 2, 3], &[4]);
+        assert_eq!(next((&four, &learns), (&four, &voters)), [Change::Promote(4)]);
+        assert_eq!(next((&four, &voters), (&four, &voters)), []);
+        assert_eq!(next((&four, &voters), (&four, &learns)), [Change::Demote(4)]);
+        let mut unbound = four.clone();
+        unbound.members.insert(4, Member::default());
+        let bound = next((&unbound, &learns), (&four, &voters));
+        assert!(matches!(bound.as_slice(), [Change::Update { id: 4, identity: 4, .. }]), "{bound:?}");
+        let nine = members(&[1, 2, 9]);
+        assert_eq!(next((&nine, &conf(&[1, 2], &[9])), (&nine, &conf(&[1, 2, 9], &[]))), [], "it is out of reach");
+    }
+
+    #[test]
+    fn g2_older_groups_retire_a_member_that_leaves() {
+        let mut cluster = members(&[1, 2, 3]);
+        cluster.members.entry(3).and_modify(|member| member.leaves_since = 20);
+        let (three, two, conf) = (members(&[1, 2, 3]), members(&[1, 2]), conf(&[1, 2], &[3]));
+        let next = |id, group: &Membership| next_changes(id, (group, &conf), (&cluster, &conf), |_| true);
+        assert_eq!(next(7, &three), [Change::Remove(3)]);
+        assert!(matches!(next(7, &two).as_slice(), [Change::AddLearner { id: 3, .. }]), "it is retired after that");
+        assert_eq!(next(21, &two), [], "a newer group never has it");
+    }
+
+    #[test]
+    fn g2_a_group_whose_voters_all_leave_gets_another_one_first() {
+        let mut cluster = members(&[2, 3, 5]);
+        for id in [3, 5] {
+            cluster.members.entry(id).and_modify(|member| member.leaves_since = 20);
+        }
+        let (group, voters) = (members(&[2, 3, 5]), conf(&[2], &[3, 5]));
+        let next = |votes: &ConfState| next_changes(7, (&group, votes), (&cluster, &voters), |_| true);
+        assert_eq!(next(&conf(&[3, 5], &[2])), [Change::Promote(2)]);
+        assert_eq!(next(&conf(&[2, 3, 5], &[])), [Change::Remove(3), Change::Remove(5)]);
+    }
+
+    #[test]
+    fn a_new_host_learns_before_a_former_one_loses_its_vote() {
+        let (cluster, mut group) = (members(&[1, 2, 3, 4]), members(&[1, 2, 3]));
+        let placement = |hosts: &[NodeId], leaving: &[NodeId]| Placement {
+            replicas: hosts.len() as u64,
+            hosts: hosts.to_vec(),
+            leaving: leaving.to_vec(),
+            version: 9,
+        };
+        let (moved, three) = (placement(&[1, 2, 4], &[3]), conf(&[1, 2, 3], &[]));
+        let next = |group: &Membership, votes: &ConfState| next_moves(&moved, (group, votes), &cluster, |_| true);
+        let added = next(&group, &three);
+        assert!(matches!(added.as_slice(), [Change::Follow(9), Change::AddLearner { id: 4, .. }]), "{added:?}");
+        let four = members(&[1, 2, 3, 4]);
+        let learns = conf(&[1, 2, 3], &[4]);
+        assert_eq!(next(&four, &learns), [Change::Follow(9), Change::Promote(4), Change::Withdraw(3)]);
+        assert_eq!(next_moves(&moved, (&four, &learns), &cluster, |id| id != 4), [Change::Follow(9)], "it is away");
+        group.placement = 9;
+        assert_eq!(next_moves(&moved, (&group, &conf(&[1, 2, 4], &[])), &cluster, |_| true), []);
+        let alone = placement(&[4], &[3]);
+        let last = next_moves(&alone, (&four, &conf(&[3], &[4])), &cluster, |_| true);
+        assert_eq!(last, [Change::Follow(9), Change::Promote(4)], "the leader needs a successor before it leaves");
+    }
+}

@@ -1,0 +1,59 @@
+//! Makes the replica of a group, from its log if there is one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::engine::group_table::Group;
+use crate::engine::snapshot::Meta;
+use crate::engine::{self, Engine, Fault, GroupId, Opening, Persist};
+use crate::mutants::{self, Mutant};
+use crate::node::{Replica, APPLY_BYTES};
+use crate::storage::snapshot::SnapshotName;
+use crate::storage::{GroupState, LogReader};
+
+/// What the replicas of groups are made of.
+pub struct GroupStore {
+    /// The settings of the first group's engine.
+    pub settings: engine::Settings,
+    /// The log.
+    pub reader: Arc<dyn LogReader>,
+    /// The logger of raft-rs.
+    pub logger: slog::Logger,
+    /// The groups that the log had at the node's start, until their replicas are made.
+    pub stored: BTreeMap<GroupId, StoredGroup>,
+}
+
+/// A group that the log had at the node's start.
+pub struct StoredGroup {
+    /// Its log.
+    pub state: GroupState,
+    /// The snapshot that the log names.
+    pub snapshot: Option<(SnapshotName, Meta)>,
+}
+
+impl GroupStore {
+    /// Makes the replica of a group, from its log if there is one. Returns also what to write first.
+    pub(super) fn open(
+        &mut self,
+        id: GroupId,
+        group: &Group,
+        shares: usize,
+    ) -> Result<(Replica, Option<Persist>), Fault> {
+        let stored = self.stored.remove(&id).filter(|_| !mutants::on(Mutant::GroupsStartAnew));
+        let first_write = stored.is_none().then(Persist::bootstrap);
+        let StoredGroup { state, snapshot } =
+            stored.unwrap_or_else(|| StoredGroup { state: GroupState::bootstrap(), snapshot: None });
+        let mut settings = self.settings.clone();
+        settings.voters.clone_from(&group.founders);
+        settings.identities.clear();
+        settings.seed ^= id;
+        settings.has_objects = true;
+        settings.max_fresh_bytes /= shares;
+        settings.entry_cache_bytes /= shares;
+        // Until an application uses the group.
+        settings.snapshots.possible = false;
+        let opening = Opening { group: id, state, snapshot, durable: None, is_fresh: first_write.is_some() };
+        let engine = Engine::new(&settings, opening, self.reader.clone(), &self.logger)?;
+        Ok((Replica::new(engine, Arc::default(), APPLY_BYTES), first_write))
+    }
+}
