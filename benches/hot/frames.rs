@@ -2,7 +2,7 @@
 
 use aioraft::engine::command::Command;
 use aioraft::engine::FIRST_GROUP;
-use aioraft::transport::batch::FrameBatch;
+use aioraft::transport::peer::batch::FrameBatch;
 use aioraft::transport::wire::{decode_raft, Header, HEADER_LEN, PROTOCOL_VERSION};
 use raft::eraftpb::{Entry, Message, MessageType};
 

@@ -6,7 +6,7 @@ use pyo3::types::PyDict;
 use crate::clock;
 use crate::port::{PeerStatus, Status};
 use crate::python::hints::dict;
-use crate::transport::traffic::PeerTraffic;
+use crate::transport::peer::traffic::PeerTraffic;
 
 /// The parts of the status that `Core` itself knows.
 pub struct ApplicationStatus {

@@ -18,7 +18,7 @@ use crate::node::identity::{self, NodeRecord, RecordError, StartNonces};
 use crate::storage::snapshot::{self, SnapshotName, SnapshotStore};
 use crate::storage::{self, GroupState, LogWriter, Opened, StorageError, WriteBatch};
 use crate::transport::client::socket::{ClientSocket, SocketError};
-use crate::transport::sockets::fail_without_signal;
+use crate::transport::common::sockets::fail_without_signal;
 use crate::transport::tls::{Tls, TlsError};
 use crate::transport::DurableState;
 

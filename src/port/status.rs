@@ -5,7 +5,7 @@ use crate::engine::membership::Metadata;
 use crate::engine::NodeId;
 use crate::measures::{Histogram, Refusals};
 use crate::transport::admin::groups::GroupCounts;
-use crate::transport::traffic::PeerTraffic;
+use crate::transport::peer::traffic::PeerTraffic;
 
 /// The status of a node, as of the driver's last round.
 #[derive(Clone, Debug, Default, PartialEq)]

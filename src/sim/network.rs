@@ -160,7 +160,7 @@ pub struct Peer {
     /// The connections that the peer dialled, oldest first.
     pub inbound: Vec<ConnectionId>,
     /// The newest start of the peer that is not known to have ended: its boot number, and the machine at which this
-    /// process has dialled it (`transport::ended`).
+    /// process has dialled it (`transport::peer::ended`).
     pub start: Option<(u64, Option<MachineId>)>,
     /// The route that was last reported to the node.
     pub reported: Option<ConnectionId>,

@@ -265,7 +265,7 @@ impl World {
         let end = connection.end_of(process.place);
         let peer = connection.hellos[1 - end].from;
         let Some(entry) = process.peers.get_mut(&peer) else { return };
-        // A connection that has lasted is dialled again without a pause (`transport::dialer`).
+        // A connection that has lasted is dialled again without a pause (`transport::peer::dialer`).
         let has_lasted = self.plan.notices_ends && self.now >= connection.since + SECOND;
         entry.forget(id);
         self.trace.note(self.now, &[7, id], || format!("node {}: connection {id} to node {peer} ends", process.id));
@@ -381,7 +381,7 @@ impl World {
         }
     }
 
-    /// All connections between two machines stay open but carry nothing any more. New ones work (`transport::idle`).
+    /// All connections between two machines stay open but carry nothing any more. New ones work (`transport::peer::idle`).
     pub(super) fn stall_connections(&mut self, one: MachineId, other: MachineId) {
         for id in self.wires.between(one, other) {
             if let Some(connection) = self.wires.connections.get_mut(&id) {

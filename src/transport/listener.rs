@@ -10,10 +10,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-use super::handshake::Role;
-use super::handshake_io::{self, HandshakeError};
+use super::handshake::io::HandshakeError;
+use super::handshake::{self, Role};
 use super::options::Options;
-use super::peers::Peers;
+use super::peer::peers::Peers;
 use crate::inherited;
 use crate::measures::Limit;
 use crate::transport::snapshots::receiver;
@@ -96,7 +96,7 @@ fn start(peers: &Rc<Peers>, handshakes: &PendingHandshakes, stream: TcpStream, f
 }
 
 async fn answer(peers: Rc<Peers>, handshakes: PendingHandshakes, socket: TcpStream, from: SocketAddr) {
-    let answered = timeout(peers.options.handshake_timeout, handshake_io::answer(&peers, socket)).await;
+    let answered = timeout(peers.options.handshake_timeout, handshake::io::answer(&peers, socket)).await;
     handshakes.borrow_mut().retain(|other| Some(other.task.id()) != tokio::task::try_id());
     let source = source_of(from);
     match answered {

@@ -1,70 +1,53 @@
 //! The network of a node: connections to peers, clients and operators' tools.
 //!
-//! | module | what it is |
+//! | protocol | what it carries |
 //! |---|---|
-//! | [`wire`] | the frame format: pure functions over byte slices |
-//! | [`batch`] | the frames that the driver sends to one peer in one round of its loop |
-//! | [`handshake`] | what two nodes check before anything else: [`Hello`], [`Refusal`], and the driver's [`Gate`] |
-//! | [`addresses`] | the known addresses of a peer |
-//! | `ended` | whether a peer's process has ended, or only its connection |
-//! | [`events`] | what the network reports to the driver |
-//! | `idle` | keepalive: closes connections on which nothing arrives any more |
-//! | [`log_limiter`] | limits how often the same message is logged |
+//! | [`peer`] | Raft messages and forwarded commands between nodes |
 //! | [`snapshots`] | transfers of snapshots, each on a connection of its own |
-//! | [`tls`] | certificate files, the names and roles in certificates, and encrypted streams |
+//! | [`client`] | calls of clients |
 //! | [`admin`] | requests of operators' tools |
-//! | [`client`] | the protocol between clients and nodes |
-//! | `sockets` | socket options that detect a lost peer, on Linux and on macOS |
-//! | `peers`, `connection` | the state of all peers, shared by all tasks; the reader and writer of each connection |
-//! | `frames`, `read_buffer` | reads one frame at a time, or as many as have arrived |
-//! | `listener`, `dialer` | accepts connections; keeps a connection to each peer |
-//! | `refusals`, `tasks` | logs refused connections; starts and ends the network's tasks |
+//!
+//! | shared by all protocols | what it is |
+//! |---|---|
+//! | [`wire`] | the frame format, and the buffers of a connection |
+//! | [`handshake`] | what both sides check before anything else: [`Hello`], [`Refusal`], and the driver's [`Gate`] |
+//! | [`tls`] | certificate files, the names and roles in certificates, and encrypted streams |
+//! | [`common`] | socket options, name lookup, tasks, and a limit on repeated log lines |
+//!
+//! | file | what it is |
+//! |---|---|
 //! | [`network`] | [`Network`], the driver's interface to all of this |
+//! | [`events`] | what the network reports to the driver |
+//! | [`options`] | limits and durations |
+//! | `listener` | accepts connections, and passes each to its protocol |
 //!
 //! The whole network of a node runs on the driver's thread: every task is a local task, and nothing is locked.
 //!
-//! Messages need no tasks of their own. The driver encodes them into the [`batch::FrameBatch`] of each peer. At the end
+//! Messages need no tasks of their own. The driver encodes them into the [`peer::batch::FrameBatch`] of each peer. At the end
 //! of the driver's round, [`Network::flush`] writes each batch directly to a socket. If the socket would block, the
 //! connection's writer task writes the rest. So each connection is one ordered stream.
 
-pub mod addresses;
 pub mod admin;
-mod backlog;
-pub mod batch;
-mod checked;
 pub mod client;
-mod connection;
-mod dialer;
-mod ended;
+pub mod common;
 pub mod events;
-mod frames;
 pub mod handshake;
-mod handshake_io;
-mod idle;
 mod listener;
-pub mod log_limiter;
 pub mod network;
-#[cfg(test)]
-mod network_tests;
 pub mod options;
-mod peers;
-mod rate;
-mod read_buffer;
-mod refusals;
-pub mod resolve;
+pub mod peer;
 pub mod snapshots;
-pub(crate) mod sockets;
-mod tasks;
+#[cfg(test)]
+mod tests;
 pub mod tls;
-pub mod traffic;
 pub mod wire;
 
-pub use addresses::{Addresses, Source};
-pub(crate) use dialer::Pause;
+pub use common::log_limiter::LogLimiter;
+pub use common::resolve::Resolve;
 pub use events::{Event, Events};
 pub use handshake::{DurableState, Gate, Hello, Refusal, RefusalCode, Role};
-pub use log_limiter::LogLimiter;
 pub use network::Network;
 pub use options::Options;
-pub use resolve::Resolve;
+pub use peer::addresses::{Addresses, Source};
+pub(crate) use peer::dialer::Pause;
 pub use wire::Rejected;

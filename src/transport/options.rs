@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::resolve::{Resolve, SystemResolver};
+use super::common::resolve::{Resolve, SystemResolver};
 use super::tls::Tls;
 use crate::engine::Now;
 use crate::transport::admin::messages::REQUEST_BYTES_MAX;
@@ -37,7 +37,7 @@ pub struct Options {
     pub stable_after: Duration,
     /// A node counts as out of reach if it has dialled peers successfully, but no peer has dialled it for this long.
     pub out_of_reach_after: Duration,
-    /// A connection is closed if the other machine has acknowledged nothing for this long. [`super::idle`] detects a
+    /// A connection is closed if the other machine has acknowledged nothing for this long. [`super::peer::idle`] detects a
     /// silent process.
     pub silence_timeout: Duration,
     /// The node sends at least one frame in each interval of this length on each connection to a peer.

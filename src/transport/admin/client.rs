@@ -14,10 +14,10 @@ use socket2::SockRef;
 use crate::transport::admin::messages::{
     decode_response, encode_request, Answer, Ask, Problem, ProblemKind, Request, RESPONSE_BYTES_MAX,
 };
+use crate::transport::common::sockets;
 use crate::transport::handshake::{
     decode_answer, decode_refusal, encode_confirm, encode_offer, HandshakeOffer, Hello, Refusal, Role,
 };
-use crate::transport::sockets;
 use crate::transport::tls::certificate::{check_node, name_of};
 use crate::transport::tls::secure::TlsHandshakeError;
 use crate::transport::tls::Files;

@@ -14,7 +14,7 @@ use crate::storage::snapshot::SnapshotFile;
 use crate::transport::admin::client::{mixed_up, Call, CallError, Session};
 use crate::transport::admin::group_downloads::GroupDownloads;
 use crate::transport::admin::messages::{Answer, Ask, GroupFile, Problem, ProblemKind, Response};
-use crate::transport::peers::Peers;
+use crate::transport::peer::peers::Peers;
 
 /// Why a download failed. An earlier file at the same path is unchanged.
 #[derive(Debug, thiserror::Error)]

@@ -15,7 +15,7 @@ use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::SnapshotName;
 use crate::transport::admin::clients::Clients;
 use crate::transport::admin::groups::{GroupCounts, Groups, InGroup, ListGroups};
-use crate::transport::checked::{checked, checksum_ahead, put_checksum};
+use crate::transport::wire::checked::{checked, checksum_ahead, put_checksum};
 use crate::transport::wire::{frame, Kind, WireError, PROTOCOL_VERSION};
 
 /// The largest body of an AdminRequest frame. A node can have a lower limit ([`crate::transport::Options`]).

@@ -16,13 +16,13 @@ use crate::measures::Limit;
 use crate::transport::admin::messages::{
     decode_request, encode_response, Answer, Ask, Problem, ProblemKind, Response, REQUEST_BYTES_MAX,
 };
-use crate::transport::connection::configure_for_files;
+use crate::transport::common::sockets::configure_for_files;
 use crate::transport::events::Event;
-use crate::transport::frames::{read_frame, FrameError};
+use crate::transport::handshake::io::{linger, send_refusal, Handshake};
 use crate::transport::handshake::{Refusal, RefusalCode, Role};
-use crate::transport::handshake_io::{linger, send_refusal, Handshake};
-use crate::transport::peers::Peers;
+use crate::transport::peer::peers::Peers;
 use crate::transport::tls::stream::{send, Stream};
+use crate::transport::wire::frames::{read_frame, FrameError};
 use crate::transport::wire::{Kind, WireError};
 
 #[derive(Default)]

@@ -14,7 +14,7 @@ use crate::engine::NodeId;
 use crate::inherited;
 use crate::transport::client::duplex::{Duplex, Stream};
 use crate::transport::client::handshake::{handshake_with_host, ClientHandshakeError};
-use crate::transport::connection::configure;
+use crate::transport::common::sockets::configure;
 use crate::transport::handshake::RefusalCode;
 use crate::transport::tls::certificate;
 use crate::transport::tls::secure::{self, TlsHandshakeError};

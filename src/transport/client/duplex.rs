@@ -11,9 +11,9 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
-use crate::transport::backlog::Backlog;
 use crate::transport::handshake::{encode_refusal, Refusal};
-use crate::transport::read_buffer::{free_if_large, ReadBuffer};
+use crate::transport::wire::backlog::Backlog;
+use crate::transport::wire::read_buffer::{free_if_large, ReadBuffer};
 use crate::transport::wire::{begin, end, Header, Kind, WireError};
 
 /// After a frame has reached this size, another one is started, so that the receiver can already handle the first.

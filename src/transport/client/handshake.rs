@@ -1,16 +1,16 @@
 //! The handshake of clients: the client's side over any stream, and the node's side of a Unix socket. For TCP, the
-//! node's side is `transport/handshake_io.rs`, as for peers and tools.
+//! node's side is `transport/handshake/io.rs`, as for peers and tools.
 
 use std::io;
 
 use crate::transport::client::duplex::Stream;
-use crate::transport::frames::{read_handshake, FrameError};
+use crate::transport::handshake::io::check_tool;
 use crate::transport::handshake::{
     decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer, encode_refusal, Gate, HandshakeOffer,
     Hello, Refusal, Role,
 };
-use crate::transport::handshake_io::check_tool;
 use crate::transport::tls::stream::send;
+use crate::transport::wire::frames::{read_handshake, FrameError};
 use crate::transport::wire::{Kind, WireError};
 
 /// Why the handshake of a client failed.

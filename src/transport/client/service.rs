@@ -16,10 +16,10 @@ use crate::transport::client::duplex::{Duplex, Stream, FRAME_BYTES_SOFT_MAX};
 use crate::transport::client::messages::{
     read_requests, Problem, Reply, Request, Requests, ANSWERS_BYTES_MAX, REQUEST_WEIGHT,
 };
-use crate::transport::connection::configure;
+use crate::transport::common::sockets::configure;
+use crate::transport::handshake::io::Handshake;
 use crate::transport::handshake::{Refusal, RefusalCode};
-use crate::transport::handshake_io::Handshake;
-use crate::transport::peers::Peers;
+use crate::transport::peer::peers::Peers;
 use crate::transport::tls::certificate::Rights;
 use crate::transport::wire::{Kind, WireError};
 

@@ -17,7 +17,7 @@ use crate::inherited;
 use crate::measures::Limit;
 use crate::transport::client::handshake::handshake_with_local_client;
 use crate::transport::client::service;
-use crate::transport::peers::Peers;
+use crate::transport::peer::peers::Peers;
 use crate::transport::tls::certificate::Rights;
 
 /// The length of the system's queue of connections that are not accepted yet.

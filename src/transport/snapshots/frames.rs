@@ -15,7 +15,7 @@ use raft::eraftpb::{Message, MessageType, SnapshotMetadata};
 
 use crate::engine::GroupId;
 use crate::storage::snapshot::SnapshotName;
-use crate::transport::checked::{checked, checksum_ahead, put_checksum};
+use crate::transport::wire::checked::{checked, checksum_ahead, put_checksum};
 use crate::transport::wire::{
     self, decode_message, frame, put_string, short_frame, Fields, Kind, WireError, PROTOCOL_VERSION,
 };

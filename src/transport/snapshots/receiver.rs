@@ -12,19 +12,19 @@ use tokio::time::timeout;
 use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotReceiver};
 use crate::storage::StorageError;
-use crate::transport::connection::configure;
-use crate::transport::dialer;
+use crate::transport::common::sockets::configure;
 use crate::transport::events::Event;
-use crate::transport::frames::{read_frame, FrameError};
+use crate::transport::handshake::io::{send_refusal, Handshake};
 use crate::transport::handshake::{decode_refusal, Refusal, RefusalCode, Role};
-use crate::transport::handshake_io::{send_refusal, Handshake};
-use crate::transport::peers::Peers;
+use crate::transport::peer::dialer;
+use crate::transport::peer::peers::Peers;
 use crate::transport::snapshots::frames::{
     decode_begin, decode_data, encode_done, encode_offset, encode_wait, Announced, BEGIN_BYTES_MAX, PIECE_BYTES_MAX,
     PIECE_FRONT_LEN,
 };
 use crate::transport::snapshots::Progress;
 use crate::transport::tls::stream::{send, Stream};
+use crate::transport::wire::frames::{read_frame, FrameError};
 use crate::transport::wire::{size_of_message, Header, Kind, WireError, HEADER_LEN};
 
 /// Dials `sender`, which has a snapshot for this node and may not be able to dial it.

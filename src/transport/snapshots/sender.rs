@@ -13,15 +13,15 @@ use tokio::time::{sleep, sleep_until, timeout, Instant};
 use crate::engine::{GroupId, NodeId, FIRST_GROUP};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotFile;
-use crate::transport::connection::configure_for_files;
-use crate::transport::dialer::{self, Pause};
-use crate::transport::frames::read_frame;
+use crate::transport::common::sockets::configure_for_files;
 use crate::transport::handshake::{decode_refusal, RefusalCode, Role};
-use crate::transport::peers::Peers;
+use crate::transport::peer::dialer::{self, Pause};
+use crate::transport::peer::peers::Peers;
+use crate::transport::peer::traffic::Traffic;
 use crate::transport::snapshots::frames::{decode_offset, encode_begin, encode_data, PIECE_FRONT_LEN};
 use crate::transport::snapshots::VersionedStream;
 use crate::transport::tls::stream::{send, Stream};
-use crate::transport::traffic::Traffic;
+use crate::transport::wire::frames::read_frame;
 use crate::transport::wire::{Kind, WireError, HANDSHAKE_BYTES_MAX, HEADER_LEN};
 
 /// Sends one snapshot and reports the outcome. `reverse_streams` are connections that the receiver has dialled.

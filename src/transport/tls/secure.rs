@@ -11,9 +11,9 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use crate::transport::handshake::io::linger;
 use crate::transport::handshake::{Refusal, RefusalCode};
-use crate::transport::handshake_io::linger;
-use crate::transport::peers::Peers;
+use crate::transport::peer::peers::Peers;
 use crate::transport::tls::certificate::{self, wrong_name, Rights};
 use crate::transport::tls::stream::Stream;
 use crate::transport::tls::{Configs, Tls};

@@ -73,7 +73,7 @@ mod tests {
     use rustls::{ClientConnection, ServerConnection};
 
     use super::*;
-    use crate::transport::network_tests::tls::Authority;
+    use crate::transport::tests::tls::Authority;
     use crate::transport::tls::certificate::name_of;
     use crate::transport::tls::Tls;
 

@@ -40,7 +40,7 @@ A_FEW_FILES = 10  # of the connections among the nodes, which come and go
 
 
 def hello(to: int, *, version: int = 1, cluster: bytes = b"default") -> bytes:
-    """What a node that calls itself the next one says to node `to`; see src/transport/handshake.rs."""
+    """What a node that calls itself the next one says to node `to`; see src/transport/handshake/mod.rs."""
     body = struct.pack("<BBB", version, version, 1) + bytes(32) + struct.pack("<5Q", 1, 1 + to % 3, to, 1, 1)
     body += b"".join(struct.pack("<I", len(text)) + text for text in (cluster, b"host:1", b"")) + bytes(24)
     return HEADER.pack(len(body), HANDSHAKE_FORMAT, HELLO, 0) + body

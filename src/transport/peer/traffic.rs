@@ -2,12 +2,12 @@
 
 use std::cell::Cell;
 
-use super::snapshots::Progress;
 use crate::engine::Now;
+use crate::transport::snapshots::Progress;
 
 /// Bytes on the sockets. All connections of one peer share this.
 #[derive(Debug, Default)]
-pub(super) struct Traffic {
+pub(in crate::transport) struct Traffic {
     sent: Cell<u64>,
     received: Cell<u64>,
     epoch_ns: Cell<Option<i64>>,

@@ -15,14 +15,14 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{timeout, Instant};
 
-use super::handshake::{decode_offer, decode_refusal, encode_confirm, encode_offer, HandshakeOffer};
-use super::resolve::Lookup;
-use super::wire::{begin, end, Header, Kind, HANDSHAKE_FORMAT, HEADER_LEN, PROTOCOL_VERSION};
 use super::*;
 use crate::engine::command::Command;
 use crate::engine::{NodeId, RetryAdvice};
 use crate::storage::snapshot::{SnapshotName, SnapshotStore};
 use crate::test_log::TestLog;
+use crate::transport::common::resolve::Lookup;
+use crate::transport::handshake::{decode_offer, decode_refusal, encode_confirm, encode_offer, HandshakeOffer};
+use crate::transport::wire::{begin, end, Header, Kind, HANDSHAKE_FORMAT, HEADER_LEN, PROTOCOL_VERSION};
 
 mod addresses;
 mod admin;
@@ -33,7 +33,7 @@ mod idle;
 mod proxy;
 mod snapshots;
 mod test_store;
-pub(super) mod tls;
+pub(in crate::transport) mod tls;
 
 use test_store::TestStore;
 
@@ -692,7 +692,7 @@ fn a_peer_that_breaks_the_protocol_is_dropped_while_others_go_on() {
         let (mut half, ..) = ByHand::handshake(&one, 3, 1).await;
         one.up(3).await;
         let whole = {
-            let mut batch = batch::FrameBatch::new(1 << 20);
+            let mut batch = peer::batch::FrameBatch::new(1 << 20);
             batch.raft(1, &message(3, 1, 8, 500)).unwrap();
             batch.raft(1, &Message { from: 2, ..message(3, 1, 9, 5) }).unwrap();
             batch.raft(1, &message(3, 1, 10, 5)).unwrap();

@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::time::Instant;
 
-use super::events::Event;
-use super::handshake::{Refusal, RefusalCode};
-use super::log_limiter::{LogLimiter, Occurrence};
-use super::peers::Peers;
+use super::{Refusal, RefusalCode};
 use crate::engine::NodeId;
+use crate::transport::common::log_limiter::{LogLimiter, Occurrence};
+use crate::transport::events::Event;
+use crate::transport::peer::peers::Peers;
 
 /// How many different messages about unauthenticated connections are logged in an interval.
 const UNAUTHENTICATED_MESSAGES_MAX: usize = 64;
@@ -22,7 +22,7 @@ fn is_transient(code: RefusalCode, occurrence: Occurrence) -> bool {
 }
 
 /// Limits how often messages about connections are logged.
-pub(super) struct LogLimits {
+pub(in crate::transport) struct LogLimits {
     peers: RefCell<LogLimiter>,
     /// For connections without a completed handshake. Separate, because their senders choose the text, and must not
     /// silence messages about peers.

@@ -1,4 +1,4 @@
-//! The peers, their connections and addresses: the state that [`Network`](super::Network) and its tasks share.
+//! The peers, their connections and addresses: the state that [`Network`](crate::transport::Network) and its tasks share.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,30 +12,31 @@ use tokio::time::Instant;
 
 use super::addresses::{Addresses, Source};
 use super::batch::FrameBatch;
-use super::connection::{configure, Connection, End};
+use super::connection::{Connection, End};
 use super::ended::PeerStart;
-use super::events::{Event, Events};
-use super::handshake::Gate;
-use super::handshake_io::Handshake;
-use super::options::Options;
-use super::refusals::LogLimits;
-use super::snapshots::Snapshots;
-use super::tasks::Tasks;
 use super::traffic::{PeerTraffic, Traffic};
-use super::wire::WireError;
 use crate::engine::{GroupId, NodeId};
 use crate::measures::{Limit, Limits};
 use crate::storage::snapshot::SnapshotStore;
 use crate::transport::admin::service::Tools;
 use crate::transport::client::service::Clients;
+use crate::transport::common::sockets::configure;
+use crate::transport::common::tasks::Tasks;
+use crate::transport::events::{Event, Events};
+use crate::transport::handshake::io::Handshake;
+use crate::transport::handshake::refusals::LogLimits;
+use crate::transport::handshake::Gate;
+use crate::transport::options::Options;
 use crate::transport::snapshots::frames::DIAL_REQUEST;
+use crate::transport::snapshots::Snapshots;
 use crate::transport::tls::stream::Stream;
+use crate::transport::wire::WireError;
 
 /// A batch of this size is sent before the driver's round ends.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// The shared state of one node's network. No cell stays borrowed across an await or a call of the gate.
-pub(super) struct Peers {
+pub(in crate::transport) struct Peers {
     pub me: NodeId,
     pub gate: Rc<dyn Gate>,
     pub options: Options,

@@ -4,11 +4,11 @@ use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::wire::{Header, Kind, WireError, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
+use super::{Header, Kind, WireError, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
 
 /// Why no frame could be read.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FrameError {
+pub(in crate::transport) enum FrameError {
     #[error("the connection broke: {0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
@@ -16,7 +16,7 @@ pub(super) enum FrameError {
 }
 
 /// Reads exactly one frame, its body into `body`.
-pub(super) async fn read_frame(
+pub(in crate::transport) async fn read_frame(
     stream: &mut (impl AsyncRead + Unpin),
     version: u8,
     body_bytes_max: usize,
@@ -33,7 +33,9 @@ pub(super) async fn read_frame(
 }
 
 /// Reads exactly one frame of a handshake. What follows belongs to the connection's reader.
-pub(super) async fn read_handshake(stream: &mut (impl AsyncRead + Unpin)) -> Result<(Kind, Vec<u8>), FrameError> {
+pub(in crate::transport) async fn read_handshake(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> Result<(Kind, Vec<u8>), FrameError> {
     let mut body = Vec::new();
     let header = read_frame(stream, HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX, &mut body).await?;
     Ok((header.kind, body))

@@ -2,6 +2,12 @@
 //!
 //! The dialer sends its [`Hello`]. The acceptor answers with its own (Welcome) or with a [`Refusal`]. The dialer checks
 //! the Welcome, then confirms or refuses. Both sides log a refusal.
+//!
+//! This file has the messages and the checks. `io` runs the handshake on a socket, and `refusals` logs refused
+//! connections.
+
+pub(super) mod io;
+pub(super) mod refusals;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -77,7 +83,7 @@ pub struct Hello {
     pub formation: Vec<u8>,
     /// What its disk contained when it started (rule S2).
     pub held: DurableState,
-    /// The sender sends at least one frame in each interval of this length ([`super::idle`]). Older builds have 0, and
+    /// The sender sends at least one frame in each interval of this length ([`super::peer::idle`]). Older builds have 0, and
     /// send no keepalive frames.
     pub speaks_every_ms: u32,
     /// The longest command that it accepts as the leader; 0 if unknown.

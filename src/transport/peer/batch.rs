@@ -2,9 +2,9 @@
 
 use raft::eraftpb::Message;
 
-use super::wire::{self, Kind, Rejected, Size, WireError, HEADER_LEN, PROTOCOL_VERSION};
 use crate::engine::command::Command;
 use crate::engine::GroupId;
+use crate::transport::wire::{self, Kind, Rejected, Size, WireError, HEADER_LEN, PROTOCOL_VERSION};
 
 /// The most weight ([`wire`]) of a frame with several items. Further items start another frame, so that the receiver
 /// can already handle the first.

@@ -10,7 +10,7 @@ const JOINED_MAX: usize = 256 << 10;
 
 /// Unsent bytes, in order.
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(in crate::transport) struct Backlog {
     chunks: VecDeque<Vec<u8>>,
     /// How many bytes of the first chunk are written, or were skipped by `push`.
     written: usize,

@@ -2,8 +2,8 @@
 //!
 //! TCP detects a machine that is gone. It does not detect a suspended process, or a proxy, tunnel or sidecar that has
 //! stopped forwarding: their kernels still acknowledge data. So each node sends a frame on each connection to a peer in
-//! each interval of [`Options::speaks_every`](super::Options::speaks_every), whichever end dialled, and announces that
-//! interval in its [`Hello`](super::Hello). A connection on which nothing arrives for [`ROUNDS_MAX`] intervals is
+//! each interval of [`Options::speaks_every`](crate::transport::Options::speaks_every), whichever end dialled, and announces that
+//! interval in its [`Hello`](crate::transport::Hello). A connection on which nothing arrives for [`ROUNDS_MAX`] intervals is
 //! closed, and the dialer makes a new one.
 //!
 //! The frame contains the sender's wall clock, so that nodes can compare their clocks
@@ -20,14 +20,14 @@ use tokio::time::sleep;
 
 use super::connection::Connection;
 use super::peers::Peers;
-use super::wire::Kind;
 use crate::mutants::{self, Mutant};
+use crate::transport::wire::Kind;
 
 /// A connection is closed after this many intervals without a byte.
 const ROUNDS_MAX: u32 = 4;
 
 /// How long nothing has arrived on a connection, in rounds of [`run`].
-pub(super) struct IdleConnection {
+pub(in crate::transport) struct IdleConnection {
     /// The peer's interval; zero if it sends no keepalive frames.
     peer_speaks_every: Duration,
     has_received: Cell<bool>,
@@ -61,7 +61,7 @@ impl IdleConnection {
 }
 
 /// Sends keepalive frames on all connections to peers, and closes dead connections.
-pub(super) async fn run(peers: Rc<Peers>) {
+pub(in crate::transport) async fn run(peers: Rc<Peers>) {
     let round = peers.options.speaks_every;
     loop {
         sleep(round).await;

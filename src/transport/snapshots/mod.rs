@@ -25,6 +25,7 @@
 //! at a time. The socket provides backpressure, and all transfers of the sender share one [`Rate`].
 
 pub mod frames;
+mod rate;
 pub(super) mod receiver;
 pub(super) mod sender;
 
@@ -38,11 +39,11 @@ use tokio::sync::{mpsc, watch, Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep_until, Instant};
 
+use self::rate::Rate;
 use super::events::Event;
 use super::handshake::{Refusal, RefusalCode};
 use super::options::Options;
-use super::peers::Peers;
-use super::rate::Rate;
+use super::peer::peers::Peers;
 use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
 #[cfg(doc)]

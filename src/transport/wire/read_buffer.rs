@@ -1,13 +1,13 @@
 //! Data that a connection has received, frame by frame.
 
-use super::wire::{Header, WireError, HEADER_LEN};
+use super::{Header, WireError, HEADER_LEN};
 
 /// The memory of larger buffers is freed once they are empty.
 const KEPT_CAPACITY_MAX: usize = 1 << 20;
 
 /// Received data, and where the first unhandled frame begins.
 #[derive(Default)]
-pub(super) struct ReadBuffer {
+pub(in crate::transport) struct ReadBuffer {
     pub bytes: Vec<u8>,
     start: usize,
 }
@@ -40,7 +40,7 @@ impl ReadBuffer {
 }
 
 /// Frees the memory of an empty buffer that was unusually large.
-pub(super) fn free_if_large(buffer: &mut Vec<u8>) {
+pub(in crate::transport) fn free_if_large(buffer: &mut Vec<u8>) {
     if buffer.capacity() > KEPT_CAPACITY_MAX {
         *buffer = Vec::new();
     }

@@ -11,11 +11,11 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
 
-use super::handshake::{RefusalCode, Role};
-use super::handshake_io::{self, Handshake, HandshakeError};
 use super::peers::Peers;
 use crate::engine::NodeId;
 use crate::inherited;
+use crate::transport::handshake::io::{Handshake, HandshakeError};
+use crate::transport::handshake::{self, RefusalCode, Role};
 use crate::transport::tls::stream::Stream;
 
 /// If an address has not answered for this long, the next one is tried as well. Outdated addresses often do not answer
@@ -28,7 +28,7 @@ const RECONNECT_ATTEMPTS: u32 = 3;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(5);
 
 /// Keeps a connection to `peer` for as long as the task lives. `dial_now` ends a pause.
-pub(super) async fn run(peers: Rc<Peers>, peer: NodeId, dial_now: Rc<Notify>) {
+pub(in crate::transport) async fn run(peers: Rc<Peers>, peer: NodeId, dial_now: Rc<Notify>) {
     let mut pause = Pause::new(peers.options.redial_min, peers.options.redial_max);
     loop {
         if let Some(connection) = peers.dialled(peer) {
@@ -71,7 +71,7 @@ fn report(peers: &Peers, peer: NodeId, failures: &Failures) {
 
 /// Why a peer was reached at none of its addresses.
 #[derive(Debug)]
-pub(super) struct Failures(Vec<(String, DialError)>);
+pub(in crate::transport) struct Failures(Vec<(String, DialError)>);
 
 impl Failures {
     /// Whether the right peer answered, and it or this node refused the connection.
@@ -103,7 +103,7 @@ impl std::fmt::Display for Failures {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DialError {
+pub(in crate::transport) enum DialError {
     #[error("{address} cannot be looked up: {error}")]
     Lookup { address: String, error: io::Error },
     #[error("{address} has no IP address: correct it in the list of members")]
@@ -147,7 +147,7 @@ async fn dial(peers: &Rc<Peers>, peer: NodeId) -> Result<(), Failures> {
 }
 
 /// Dials `peer` again immediately, at the endpoint where it was connected until now. If the peer's process has ended,
-/// the driver learns it soon in this way ([`super::ended`]). Returns whether there is a new connection.
+/// the driver learns it soon in this way ([`crate::transport::peer::ended`]). Returns whether there is a new connection.
 async fn dial_again(peers: &Rc<Peers>, peer: NodeId) -> bool {
     for _ in 0..RECONNECT_ATTEMPTS {
         let Some((address, endpoint)) = peers.last_endpoint(peer) else { return false };
@@ -164,7 +164,11 @@ async fn dial_again(peers: &Rc<Peers>, peer: NodeId) -> bool {
 type Attempt<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// Dials `peer` at its addresses, until the handshake succeeds at one of them.
-pub(super) async fn reach(peers: &Peers, peer: NodeId, role: Role) -> Result<(String, Handshake, Stream), Failures> {
+pub(in crate::transport) async fn reach(
+    peers: &Peers,
+    peer: NodeId,
+    role: Role,
+) -> Result<(String, Handshake, Stream), Failures> {
     let addresses = peers.addresses(peer).all();
     let (mut waiting, mut failures) = (addresses.iter(), Vec::new());
     let mut pending = Vec::<Attempt<'_, (&String, Result<(Handshake, Stream), DialError>)>>::new();
@@ -230,7 +234,7 @@ async fn reach_endpoint(
         DialError::Connect { address: owned_address(), error }
     })?;
     let limit = peers.options.handshake_timeout;
-    match timeout(limit, handshake_io::dial(peers, socket, peer, role, address)).await {
+    match timeout(limit, handshake::io::dial(peers, socket, peer, role, address)).await {
         Ok(reached) => Ok(reached?),
         Err(_) => Err(DialError::Slow { address: owned_address(), limit }),
     }

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 
 #[derive(Default)]
-pub(super) struct Tasks {
+pub(in crate::transport) struct Tasks {
     tasks: RefCell<JoinSet<()>>,
     stopped: Cell<bool>,
 }

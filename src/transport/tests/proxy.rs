@@ -10,8 +10,8 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::spawn_local;
 
-use super::super::handshake::{decode_offer, Role};
-use super::super::wire::{Header, Kind, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
+use crate::transport::handshake::{decode_offer, Role};
+use crate::transport::wire::{Header, Kind, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
 
 /// A fault on one connection. Bytes are counted from the end of the handshake.
 #[derive(Clone, Copy, Debug, PartialEq)]

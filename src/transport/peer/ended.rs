@@ -1,7 +1,7 @@
 //! Detects that a peer's process has ended, and not only its connection.
 //!
 //! Connections end for many reasons: a broken link, a proxy that closes them, a slow machine.
-//! [`Event::Ended`](super::Event::Ended) reports that the process has ended if no connection to it is left and one of
+//! [`Event::Ended`](crate::transport::Event::Ended) reports that the process has ended if no connection to it is left and one of
 //! these holds:
 //!
 //! - The peer has sent Goodbye, the frame with which a closing node ends its connections.
@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 
 /// A start of a peer that was admitted, and is not known to have ended.
 #[derive(Debug)]
-pub(super) struct PeerStart {
+pub(in crate::transport) struct PeerStart {
     boot: u64,
     /// The address at which this node has dialled it.
     pub endpoint: Option<SocketAddr>,

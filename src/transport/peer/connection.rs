@@ -3,30 +3,26 @@
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
-use std::time::Duration;
 
 use socket2::SockRef;
 use tokio::io::AsyncReadExt;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use super::backlog::Backlog;
-use super::events::Event;
-use super::handshake::{decode_refusal, encode_refusal, Hello, Refusal, RefusalCode};
 use super::idle::IdleConnection;
 use super::peers::Peers;
-use super::read_buffer::ReadBuffer;
-use super::sockets;
 use super::traffic::Traffic;
-use super::wire::{self, Header, Kind, WireError};
 use crate::engine::NodeId;
-use crate::inherited;
 use crate::measures::Limit;
+use crate::transport::events::Event;
+use crate::transport::handshake::{decode_refusal, encode_refusal, Hello, Refusal, RefusalCode};
 use crate::transport::snapshots::frames::DIAL_REQUEST;
 use crate::transport::snapshots::receiver;
 use crate::transport::tls::session::Session;
+use crate::transport::wire::backlog::Backlog;
+use crate::transport::wire::read_buffer::ReadBuffer;
+use crate::transport::wire::{self, Header, Kind, WireError};
 
 /// The initial and minimal size of the read buffer.
 const READ_BYTES_MIN: usize = 64 << 10;
@@ -34,23 +30,9 @@ const READ_BYTES_MIN: usize = 64 << 10;
 /// A writer task yields after this many bytes.
 const WRITE_SLICE_BYTES: usize = 256 << 10;
 
-/// Sets the socket options of a connection whose other side reads at once.
-pub(super) fn configure(stream: &TcpStream, silence_timeout: Duration) -> io::Result<()> {
-    configure_for_files(stream, silence_timeout)?;
-    sockets::limit_unacknowledged(&SockRef::from(stream), silence_timeout)
-}
-
-/// Sets the socket options of a connection whose other side writes what it reads to a disk. While a slow disk keeps it
-/// from reading, the system would count what was sent as unacknowledged, and end the connection.
-pub(super) fn configure_for_files(stream: &TcpStream, silence_timeout: Duration) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    inherited::mark(stream);
-    sockets::probe(&SockRef::from(stream), (silence_timeout / 4).max(Duration::from_secs(1)))
-}
-
 /// Why a connection ends.
 #[derive(Clone, Debug)]
-pub(super) struct End {
+pub(in crate::transport) struct End {
     /// One sentence.
     pub reason: String,
     /// Whether the peer has closed the connection with a Goodbye frame.
@@ -64,7 +46,7 @@ impl<T: Into<String>> From<T> for End {
 }
 
 /// A connection. [`Peers`], the dialer and the connection's tasks share it.
-pub(super) struct Connection {
+pub(in crate::transport) struct Connection {
     /// Its number, unique in this process.
     pub number: u64,
     pub peer: NodeId,

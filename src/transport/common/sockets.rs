@@ -4,24 +4,41 @@ use std::io;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+
+use crate::inherited;
 
 /// This many unanswered probes end a connection.
 const PROBES: u32 = 3;
 
+/// Sets the socket options of a connection whose other side reads at once.
+pub(in crate::transport) fn configure(stream: &TcpStream, silence_timeout: Duration) -> io::Result<()> {
+    configure_for_files(stream, silence_timeout)?;
+    limit_unacknowledged(&SockRef::from(stream), silence_timeout)
+}
+
+/// Sets the socket options of a connection whose other side writes what it reads to a disk. While a slow disk keeps it
+/// from reading, the system would count what was sent as unacknowledged, and end the connection.
+pub(in crate::transport) fn configure_for_files(stream: &TcpStream, silence_timeout: Duration) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    inherited::mark(stream);
+    probe(&SockRef::from(stream), (silence_timeout / 4).max(Duration::from_secs(1)))
+}
+
 /// Probes an idle connection after `interval`, and ends it if three probes in a row are not answered.
-pub(super) fn probe(socket: &SockRef<'_>, interval: Duration) -> io::Result<()> {
+pub(in crate::transport) fn probe(socket: &SockRef<'_>, interval: Duration) -> io::Result<()> {
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(interval).with_retries(PROBES))
 }
 
 /// Ends a connection if sent data is not acknowledged for `limit`. Meanwhile the system sends no probes.
 #[cfg(any(target_os = "linux", target_os = "android"))]
-pub(super) fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()> {
+fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(limit))
 }
 
 /// The same on macOS, in whole seconds.
 #[cfg(target_vendor = "apple")]
-pub(super) fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()> {
+fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()> {
     use std::os::fd::AsRawFd;
 
     /// From `netinet/tcp.h`; the crate `libc` lacks it.

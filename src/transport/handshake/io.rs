@@ -7,24 +7,24 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::frames::{read_handshake, FrameError};
-use super::handshake::{
+use super::{
     check_admin, check_ends, decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer, encode_refusal,
     Gate, HandshakeOffer, Hello, Refusal, RefusalCode, Role,
 };
-use super::peers::Peers;
-use super::wire::{Kind, WireError, HEADER_LEN};
 use crate::engine::NodeId;
+use crate::transport::peer::peers::Peers;
 use crate::transport::tls::certificate::{check_name, Rights};
 use crate::transport::tls::secure::{self, TlsHandshakeError};
 use crate::transport::tls::stream::{send, Stream};
+use crate::transport::wire::frames::{read_handshake, FrameError};
+use crate::transport::wire::{Kind, WireError, HEADER_LEN};
 
 /// How long a refused dialer has to read the reason before the connection is closed.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The result of a successful handshake.
 #[derive(Debug)]
-pub(super) struct Handshake {
+pub(in crate::transport) struct Handshake {
     /// The other side's Hello.
     pub hello: Hello,
     /// The protocol version of the connection.
@@ -35,7 +35,7 @@ pub(super) struct Handshake {
 
 /// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum HandshakeError {
+pub(in crate::transport) enum HandshakeError {
     #[error("the connection broke during the handshake: {0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
@@ -65,7 +65,7 @@ impl From<FrameError> for HandshakeError {
 }
 
 /// The dialer's side of the handshake, for a connection to `peer` at `address` in this role.
-pub(super) async fn dial(
+pub(in crate::transport) async fn dial(
     peers: &Peers,
     socket: TcpStream,
     peer: NodeId,
@@ -110,7 +110,10 @@ async fn dial_over(stream: &mut Stream, peers: &Peers, peer: NodeId, role: Role)
 }
 
 /// The acceptor's side of the handshake.
-pub(super) async fn answer(peers: &Peers, mut socket: TcpStream) -> Result<(Handshake, Stream), HandshakeError> {
+pub(in crate::transport) async fn answer(
+    peers: &Peers,
+    mut socket: TcpStream,
+) -> Result<(Handshake, Stream), HandshakeError> {
     let mut front = [0; HEADER_LEN];
     socket.read_exact(&mut front).await?;
     let mut stream = match &peers.options.tls {
@@ -240,7 +243,7 @@ async fn check_node(ours: &Hello, theirs: &HandshakeOffer, gate: &dyn Gate) -> R
     Ok(version)
 }
 
-pub(super) fn check_tool(
+pub(in crate::transport) fn check_tool(
     ours: &Hello,
     theirs: &HandshakeOffer,
     is_local: bool,
@@ -262,7 +265,7 @@ async fn read_hello(stream: &mut Stream, front: &[u8]) -> Result<HandshakeOffer,
 }
 
 /// Sends a refusal, and waits until the other side has read it.
-pub(super) async fn send_refusal(stream: &mut Stream, refusal: &Refusal) {
+pub(in crate::transport) async fn send_refusal(stream: &mut Stream, refusal: &Refusal) {
     // If the other side does not read, the connection is closed without the reason.
     let sent = tokio::time::timeout(LINGER_TIMEOUT, send(stream, &encode_refusal(refusal))).await;
     if matches!(sent, Ok(Ok(()))) {
@@ -272,7 +275,7 @@ pub(super) async fn send_refusal(stream: &mut Stream, refusal: &Refusal) {
 
 /// Waits until the other side has closed. If there is unread input, closing first would reset the connection, and the
 /// other side might lose the last frame.
-pub(super) async fn linger(stream: &mut Stream) {
+pub(in crate::transport) async fn linger(stream: &mut Stream) {
     let until_closed = async {
         stream.shutdown().await?;
         let mut ignored = [0; 1024];

@@ -1,4 +1,4 @@
-//! The frame format: pure functions over byte slices.
+//! The frame format, as pure functions over byte slices, and the buffers of a connection.
 //!
 //! A connection is a sequence of frames. All integers are little-endian.
 //!
@@ -13,6 +13,17 @@
 //! The input is not trusted. A decoder returns a value or a [`WireError`] for any bytes. Its allocations are bounded by
 //! the frame's *weight*: the memory that the decoded content takes. The limit for a frame's length also applies to its
 //! weight, because a Protobuf entry of two bytes becomes a structure of eighty.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `checked` | bodies that begin with a checksum |
+//! | `frames`, `read_buffer` | reads one frame at a time, or as many as have arrived |
+//! | `backlog` | bytes that a socket has not taken yet |
+
+pub(super) mod backlog;
+pub(super) mod checked;
+pub(super) mod frames;
+pub(super) mod read_buffer;
 
 use std::mem::size_of;
 
@@ -89,7 +100,7 @@ pub enum Kind {
     /// The host's answers to a client.
     ClientAnswer = 20,
     /// Keepalive, with the sender's wall clock in nanoseconds since the Unix epoch. Only for peers that expect it,
-    /// [`super::idle`].
+    /// [`super::peer::idle`].
     Alive = 21,
 }
 

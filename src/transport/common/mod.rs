@@ -1,0 +1,13 @@
+//! What all protocols need besides frames and the handshake.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `sockets` | socket options that detect a lost peer, on Linux and on macOS |
+//! | [`resolve`] | name lookup |
+//! | `tasks` | starts and ends the network's tasks |
+//! | [`log_limiter`] | limits how often the same message is logged |
+
+pub mod log_limiter;
+pub mod resolve;
+pub(crate) mod sockets;
+pub(super) mod tasks;

@@ -1,0 +1,21 @@
+//! The protocol between peers: Raft messages and forwarded commands, on connections that stay open.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `peers` | the state of all peers, which all tasks of the network share |
+//! | [`addresses`] | the known addresses of a peer |
+//! | `dialer` | keeps a connection to each peer |
+//! | `connection` | the reader and writer of each connection |
+//! | [`batch`] | the frames that the driver sends to one peer in one round of its loop |
+//! | `idle` | keepalive: closes connections on which nothing arrives any more |
+//! | `ended` | whether a peer's process has ended, or only its connection |
+//! | [`traffic`] | figures about each peer's connections |
+
+pub mod addresses;
+pub mod batch;
+mod connection;
+pub(super) mod dialer;
+pub(super) mod ended;
+pub(super) mod idle;
+pub(super) mod peers;
+pub mod traffic;
