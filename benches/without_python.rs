@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aioraft::driver::{self, Listen, Options};
+use aioraft::driver::{self, Listen, NodeOptions};
 use aioraft::engine::command::Command;
 use aioraft::node::{AdminFrom, Tuning};
 use aioraft::port::{CallEnd, Completion, Port, Proposal, Wake};
@@ -42,7 +42,7 @@ fn main() {
 async fn run(id: u64, members: BTreeMap<u64, String>, data_dir: PathBuf) {
     let wake = Arc::new(Notify::new());
     let listen = Listen::Address(members.get(&id).expect("NUMBER is one of the ids").clone());
-    let options = Options {
+    let options = NodeOptions {
         id,
         members,
         cluster: "bench".into(),

@@ -24,9 +24,9 @@ pub use self::messages::{
     URGENT_TOKEN,
 };
 use self::results::Results;
-pub use self::status::{ForClients, Measured, PeerStatus, Snapshots, Status};
+pub use self::status::{ForClients, Measured, PeerStatus, SnapshotCounts, Status};
 use crate::clock;
-pub use crate::engine::coordination::{Action, ClaimAnswer, ClaimId, HeldClaim};
+pub use crate::engine::coordination::{ClaimAnswer, ClaimId, CoordinationAction, HeldClaim};
 pub use crate::engine::{Applied, CallEnd, Failure, Leadership, Token, Until};
 pub use crate::ids::DRIVER_TOKEN;
 use crate::ids::{GroupId, NodeId};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use aioraft::engine::command::Command;
 use aioraft::engine::{
-    Effect, Engine, GroupId, HandOut, NodeId, Now, Opening, Settings, SnapshotPolicy, BOOTSTRAP, FIRST_GROUP,
+    Effect, Engine, EngineSettings, GroupId, HandOut, NodeId, Now, Opening, SnapshotPolicy, BOOTSTRAP, FIRST_GROUP,
 };
 use aioraft::storage::{GroupState, LogReader, StorageError};
 use raft::eraftpb::{Entry, Message};
@@ -105,7 +105,7 @@ impl Engines {
 }
 
 fn engine(id: NodeId, voters: &[NodeId]) -> Engine {
-    let settings = Settings {
+    let settings = EngineSettings {
         id,
         boot: 1,
         nonce: id,

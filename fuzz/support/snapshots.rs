@@ -1,7 +1,7 @@
 //! Runs the parser and the receiver of snapshot files on arbitrary bytes, in slices of any length. This is a module of
 //! `src/storage/snapshot.rs`, where these are private.
 
-use super::format::{checksum, word, Counts, Encoder, Kind, Parser, HEAD_LEN, MAGIC, PIECE_HEAD_LEN};
+use super::format::{checksum, word, Counts, Encoder, Parser, PieceKind, HEAD_LEN, MAGIC, PIECE_HEAD_LEN};
 use super::{MemoryFolder, SnapshotName, SnapshotStore, Store};
 
 /// Parses bytes. The first one is the length of the slices, and the second one says whether to correct the checksums
@@ -23,7 +23,7 @@ fn parse(bytes: &[u8], slice: usize) {
     'all: for mut slice in bytes.chunks(slice) {
         loop {
             match parser.feed(&mut slice) {
-                Ok(Some(piece)) if piece.kind == Kind::Chunk => {
+                Ok(Some(piece)) if piece.kind == PieceKind::Chunk => {
                     chunk.extend_from_slice(parser.payload());
                     if !piece.is_continued {
                         chunks.push(std::mem::take(&mut chunk));
@@ -86,9 +86,9 @@ fn correct(bytes: &mut [u8]) {
         front[2..6].copy_from_slice(&(length as u32).to_le_bytes());
         let (payload, behind) = behind.split_at_mut(length);
         match front[0] {
-            2 => counts.add(Kind::Chunk, front[1] == 1, length),
+            2 => counts.add(PieceKind::Chunk, front[1] == 1, length),
             3 if length == 24 => payload.copy_from_slice(&counts.encode()),
-            _ => counts.add(Kind::Meta, front[1] == 1, length),
+            _ => counts.add(PieceKind::Meta, front[1] == 1, length),
         }
         let right = checksum([&offset.to_le_bytes(), &front[..6], payload]);
         front[6..].copy_from_slice(&right.to_le_bytes());

@@ -8,7 +8,7 @@ use aioraft::transport::snapshots::frames::{
     decode_begin, decode_data, decode_offset, encode_begin, encode_data, encode_offset, BEGIN_BYTES_MAX,
     PIECE_BYTES_MAX,
 };
-use aioraft::transport::wire::{self, Header, Kind, HEADER_LEN, PROTOCOL_VERSION};
+use aioraft::transport::wire::{self, FrameKind, Header, HEADER_LEN, PROTOCOL_VERSION};
 use libfuzzer_sys::fuzz_target;
 
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -25,7 +25,7 @@ fuzz_target!(|bytes: &[u8]| {
     let body = &bytes[HEADER_LEN..];
     let body = &body[..header.body_len.min(body.len())];
     match header.kind {
-        Kind::Raft => {
+        FrameKind::Raft => {
             let Ok((messages, weight)) = wire::decode_raft(body, BODY_BYTES_MAX) else { return };
             assert!(weight <= BODY_BYTES_MAX);
             // What was understood is understood again.
@@ -35,7 +35,7 @@ fuzz_target!(|bytes: &[u8]| {
             }
             assert_eq!(wire::decode_raft(&again, usize::MAX).unwrap().0, messages);
         }
-        Kind::Propose => {
+        FrameKind::Propose => {
             let Ok(proposed) = wire::decode_propose(body, BODY_BYTES_MAX) else { return };
             assert!(proposed.weight <= BODY_BYTES_MAX);
             let mut again = Vec::new();
@@ -45,24 +45,24 @@ fuzz_target!(|bytes: &[u8]| {
             let again = wire::decode_propose(&again, usize::MAX).unwrap().commands;
             assert!(again.iter().map(|c| c.as_bytes()).eq(proposed.commands.iter().map(|c| c.as_bytes())));
         }
-        Kind::Rejected => {
+        FrameKind::Rejected => {
             let Ok(rejected) = wire::decode_rejected(body) else { return };
             let mut again = Vec::new();
             wire::put_rejected(&mut again, &rejected);
             let again = wire::decode_rejected(&again).unwrap();
             assert_eq!((again.boot, again.numbers), (rejected.boot, rejected.numbers));
         }
-        Kind::Dropped => {
+        FrameKind::Dropped => {
             let Ok(reason) = wire::decode_dropped(body) else { return };
             assert!(!reason.chars().any(char::is_control));
         }
-        Kind::Durable => {
+        FrameKind::Durable => {
             let _ = wire::decode_durable(body);
         }
-        Kind::Alive => {
+        FrameKind::Alive => {
             let _ = wire::decode_alive(body);
         }
-        Kind::SnapshotBegin => {
+        FrameKind::SnapshotBegin => {
             for body in [body, &checksummed(body)] {
                 let Ok(announced) = decode_begin(header.group, body) else { continue };
                 assert_eq!(announced.name.group, header.group);
@@ -72,7 +72,7 @@ fuzz_target!(|bytes: &[u8]| {
                 assert_eq!(decode_begin(header.group, &frame[HEADER_LEN..]).unwrap(), announced);
             }
         }
-        Kind::SnapshotData => {
+        FrameKind::SnapshotData => {
             for body in [body, &checksummed(body)] {
                 let Ok((offset, bytes)) = decode_data(body) else { continue };
                 assert!(!bytes.is_empty());
@@ -83,37 +83,42 @@ fuzz_target!(|bytes: &[u8]| {
                 assert_eq!(decode_data(&frame[HEADER_LEN..]).unwrap(), (offset, bytes));
             }
         }
-        Kind::SnapshotOffset => {
+        FrameKind::SnapshotOffset => {
             let Ok(offset) = decode_offset(body) else { return };
             assert_eq!(decode_offset(&encode_offset(header.group, offset)[HEADER_LEN..]).unwrap(), offset);
         }
-        Kind::ClientRequest => {
+        FrameKind::ClientRequest => {
             let Ok(requests) = read_requests(body).collect::<Result<Vec<_>, _>>() else { return };
             let mut again = Vec::new();
             requests.iter().for_each(|request| request.put(&mut again));
             assert_eq!(again, body);
         }
-        Kind::ClientAnswer => {
+        FrameKind::ClientAnswer => {
             let Ok(answers) = read_answers(body).collect::<Result<Vec<_>, _>>() else { return };
             let mut again = Vec::new();
             answers.iter().for_each(|answer| answer.put(&mut again));
             assert_eq!(again, body);
         }
-        Kind::AdminRequest => {
+        FrameKind::AdminRequest => {
             for body in [body, &checksummed(body)] {
                 let Ok(request) = decode_request(body) else { continue };
                 let Ok(frame) = encode_request(&request) else { continue };
                 assert_eq!(decode_request(&frame[HEADER_LEN..]).unwrap(), request);
             }
         }
-        Kind::AdminResponse => {
+        FrameKind::AdminResponse => {
             for body in [body, &checksummed(body)] {
                 let Ok(response) = decode_response(body) else { continue };
                 let Ok(frame) = encode_response(&response) else { continue };
                 assert_eq!(decode_response(&frame[HEADER_LEN..]).unwrap(), response);
             }
         }
-        Kind::SnapshotWait | Kind::SnapshotDone => {}
-        Kind::Hello | Kind::Welcome | Kind::Confirm | Kind::Refuse | Kind::Formation | Kind::Goodbye => {}
+        FrameKind::SnapshotWait | FrameKind::SnapshotDone => {}
+        FrameKind::Hello
+        | FrameKind::Welcome
+        | FrameKind::Confirm
+        | FrameKind::Refuse
+        | FrameKind::Formation
+        | FrameKind::Goodbye => {}
     }
 });

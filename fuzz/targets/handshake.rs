@@ -6,7 +6,7 @@ use aioraft::engine::formation::Report;
 use aioraft::transport::handshake::{
     check_admin, check_ends, decode_offer, decode_refusal, encode_offer, encode_refusal,
 };
-use aioraft::transport::wire::{Header, Kind, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
+use aioraft::transport::wire::{FrameKind, Header, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -16,14 +16,14 @@ fuzz_target!(|bytes: &[u8]| {
         assert!(!refusal.reason.chars().any(char::is_control));
         assert_eq!(decode_refusal(&encode_refusal(&refusal)[HEADER_LEN..]).unwrap(), refusal);
     }
-    let Ok(offer) = decode_offer(Kind::Hello, bytes) else { return };
+    let Ok(offer) = decode_offer(FrameKind::Hello, bytes) else { return };
     let _ = offer.common_version();
     let _ = check_ends(&offer.hello, &offer.hello);
     let _ = check_admin(1, &offer.hello);
     if let Some(report) = Report::decode(&offer.hello.formation) {
         assert_eq!(Report::decode(&report.encode()), Some(report));
     }
-    if let Ok(frame) = encode_offer(Kind::Hello, &offer) {
-        assert_eq!(decode_offer(Kind::Hello, &frame[HEADER_LEN..]).unwrap(), offer);
+    if let Ok(frame) = encode_offer(FrameKind::Hello, &offer) {
+        assert_eq!(decode_offer(FrameKind::Hello, &frame[HEADER_LEN..]).unwrap(), offer);
     }
 });

@@ -5,11 +5,11 @@
 
 #![no_main]
 
-use aioraft::engine::command::{Command, Kind};
+use aioraft::engine::command::{Command, CommandKind};
 use aioraft::engine::membership::{encode_changes, Change, Member};
 use aioraft::engine::snapshot::Meta;
 use aioraft::engine::{
-    Effect, Engine, HandOut, Now, Opening, Reader, Rejection, Settings, SnapshotPolicy, BOOTSTRAP, FIRST_GROUP,
+    Effect, Engine, EngineSettings, HandOut, Now, Opening, Reader, Rejection, SnapshotPolicy, BOOTSTRAP, FIRST_GROUP,
 };
 use aioraft::storage::snapshot::SnapshotName;
 use aioraft::storage::{memory, GroupState, GroupWrite, WriteBatch};
@@ -80,7 +80,7 @@ fn conf_change(fields: &[(u8, u8)], term: u64, is_explicit: bool) -> Vec<u8> {
     if fields.is_empty() {
         return Vec::new();
     }
-    let mut command = Command::of(Kind::Membership, &encode_changes(&changes(fields), false));
+    let mut command = Command::of(CommandKind::Membership, &encode_changes(&changes(fields), false));
     command.set_origin(2, 1, term);
     command.set_floor(1);
     let singles = fields.iter().map(|(kind, id)| {
@@ -136,8 +136,8 @@ fn message(fields: Fields) -> (u64, Message) {
     (from, message)
 }
 
-fn settings() -> Settings {
-    Settings {
+fn settings() -> EngineSettings {
+    EngineSettings {
         id: 1,
         boot: 1,
         nonce: 1,

@@ -22,12 +22,12 @@ use crate::engine::membership::{encode_changes, Metadata};
 use crate::engine::NodeId;
 use crate::python::hints::Figures;
 use crate::storage::snapshot::backup::Written;
-use crate::transport::admin::client::{Call, CallError};
-use crate::transport::admin::clients::{Client, ClientConnection, Clients};
+use crate::transport::admin::client::{CallError, ToolCall};
+use crate::transport::admin::clients::{ClientConnection, ClientList, ListedClient};
 use crate::transport::admin::download::{DownloadError, Downloaded, Scope};
 use crate::transport::admin::groups::{Filter, GroupAsk, InGroup, ListGroups};
 use crate::transport::admin::messages::{
-    self, Answer, Ask, Changed, Join, Joined, Member, Members, Problem, ProblemKind, Release, Status, Wanted,
+    self, AdminAsk, Answer, Changed, Join, Joined, Member, MemberList, Problem, ProblemKind, Release, Status, Wanted,
 };
 use crate::transport::tls::Files;
 
@@ -78,7 +78,7 @@ impl AdminClient {
     /// "trouble".
     #[pyo3(signature = (timeout: "float"))]
     fn status<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<Figures<'py>> {
-        match self.call(py, Ask::Status(()), timeout)? {
+        match self.call(py, AdminAsk::Status(()), timeout)? {
             Answer::Status(status) => Ok(Figures(status_to_dict(py, *status)?)),
             _ => Err(wrong_answer()),
         }
@@ -87,7 +87,7 @@ impl AdminClient {
     /// Return the cluster's members as the node knows them, under "leader", "incarnation" and "members".
     #[pyo3(signature = (timeout: "float"))]
     fn members<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<Figures<'py>> {
-        match self.call(py, Ask::Members(()), timeout)? {
+        match self.call(py, AdminAsk::Members(()), timeout)? {
             Answer::Members(members) => Ok(Figures(members_to_dict(py, members)?)),
             _ => Err(wrong_answer()),
         }
@@ -125,7 +125,7 @@ impl AdminClient {
             (false, _, Some((kind, name))) => Scope::Group(kind, name),
             (false, _, None) => Scope::FirstGroup,
         };
-        let call = self.to_call(Ask::Backup(stale), timeout)?;
+        let call = self.to_call(AdminAsk::Backup(stale), timeout)?;
         let downloaded = self.wait(py, move |given_up| match call.download(&file, scope, given_up) {
             Err(DownloadError::Call(error)) => Err(error),
             downloaded => Ok(downloaded),
@@ -176,7 +176,7 @@ impl AdminClient {
     /// of its snapshot, commands applied per second lately, whether its state has failed on this node).
     #[pyo3(signature = (kind: "str", name: "str", timeout: "float"))]
     fn groups(&self, py: Python<'_>, kind: String, name: String, timeout: f64) -> PyResult<Vec<GroupRow>> {
-        let call = self.to_call(Ask::Groups(ListGroups::default()), timeout)?;
+        let call = self.to_call(AdminAsk::Groups(ListGroups::default()), timeout)?;
         let filter = Filter { kind, name };
         self.wait(py, move |given_up| call.list_groups(&filter, given_up)).map(group_rows::rows)
     }
@@ -186,9 +186,9 @@ impl AdminClient {
     /// since it connected, nanoseconds since its last call).
     #[pyo3(signature = (timeout: "float"))]
     fn clients(&self, py: Python<'_>, timeout: f64) -> PyResult<(Vec<ClientOf>, bool)> {
-        match self.call(py, Ask::Clients(()), timeout)? {
-            Answer::Clients(Clients { clients, is_cut }) => {
-                let row = |Client { session, silent_ns, connection }| {
+        match self.call(py, AdminAsk::Clients(()), timeout)? {
+            Answer::Clients(ClientList { clients, is_cut }) => {
+                let row = |ListedClient { session, silent_ns, connection }| {
                     let connection = connection
                         .map(|ClientConnection { address, connected_ns, idle_ns }| (address, connected_ns, idle_ns));
                     (session, silent_ns, connection)
@@ -232,7 +232,7 @@ impl AdminClient {
         timeout: f64,
     ) -> PyResult<(NodeId, BTreeMap<NodeId, String>)> {
         let join = Join { name, identity: identity.to_be_bytes().to_vec(), address, metadata };
-        match self.call(py, Ask::Join(join), timeout)? {
+        match self.call(py, AdminAsk::Join(join), timeout)? {
             Answer::Joined(Joined { id, members }) => Ok((id, members)),
             _ => Err(wrong_answer()),
         }
@@ -252,7 +252,7 @@ impl AdminClient {
     ) -> PyResult<(u64, Vec<NodeId>)> {
         let changes = changes::read(changes)?;
         let encoded = encode_changes(&changes, !force);
-        match self.call(py, Ask::Change(messages::Change { encoded }), timeout)? {
+        match self.call(py, AdminAsk::Change(messages::MemberChanges { encoded }), timeout)? {
             Answer::Changed(Changed { index, ids }) => Ok((index, ids)),
             _ => Err(wrong_answer()),
         }
@@ -260,17 +260,17 @@ impl AdminClient {
 }
 
 impl AdminClient {
-    fn call(&self, py: Python<'_>, ask: Ask, timeout: f64) -> PyResult<Answer> {
+    fn call(&self, py: Python<'_>, ask: AdminAsk, timeout: f64) -> PyResult<Answer> {
         let call = self.to_call(ask, timeout)?;
         self.wait(py, move |given_up| call.run(given_up))
     }
 
-    fn to_call(&self, ask: Ask, timeout: f64) -> PyResult<Call> {
+    fn to_call(&self, ask: AdminAsk, timeout: f64) -> PyResult<ToolCall> {
         let timeout = duration(timeout).filter(|timeout| !timeout.is_zero()).ok_or_else(|| {
             PyValueError::new_err(format!("timeout = {timeout}: it must be a number of seconds above 0"))
         })?;
         let (address, cluster, tls) = (self.address.clone(), self.cluster.clone(), self.tls.clone());
-        Ok(Call { address, cluster, ask, timeout, tls })
+        Ok(ToolCall { address, cluster, ask, timeout, tls })
     }
 
     /// Waits for `work`, which runs on a thread of its own, because a name lookup and a connect cannot be interrupted.
@@ -305,13 +305,13 @@ impl AdminClient {
 }
 
 /// The request for a group, or for the cluster's own log.
-fn in_group(group: Option<GroupName>, ask: GroupAsk) -> Ask {
+fn in_group(group: Option<GroupName>, ask: GroupAsk) -> AdminAsk {
     match (group, ask) {
-        (Some((kind, name)), ask) => Ask::InGroup(InGroup { kind, name, ask: Some(ask) }),
-        (None, GroupAsk::Locks(wanted)) => Ask::Locks(wanted),
-        (None, GroupAsk::Release(release)) => Ask::Release(release),
-        (None, GroupAsk::TransferLeader(to)) => Ask::TransferLeader(to),
-        (None, GroupAsk::Snapshot(())) => Ask::Snapshot(()),
+        (Some((kind, name)), ask) => AdminAsk::InGroup(InGroup { kind, name, ask: Some(ask) }),
+        (None, GroupAsk::Locks(wanted)) => AdminAsk::Locks(wanted),
+        (None, GroupAsk::Release(release)) => AdminAsk::Release(release),
+        (None, GroupAsk::TransferLeader(to)) => AdminAsk::TransferLeader(to),
+        (None, GroupAsk::Snapshot(())) => AdminAsk::Snapshot(()),
     }
 }
 
@@ -358,7 +358,7 @@ fn status_to_dict(py: Python<'_>, status: Status) -> PyResult<Bound<'_, PyDict>>
     Ok(dict)
 }
 
-fn members_to_dict(py: Python<'_>, members: Members) -> PyResult<Bound<'_, PyDict>> {
+fn members_to_dict(py: Python<'_>, members: MemberList) -> PyResult<Bound<'_, PyDict>> {
     let to_dict = |member: Member| {
         let identity: String = member.identity.iter().map(|byte| format!("{byte:02x}")).collect();
         let dict = member.into_pyobject(py)?;

@@ -8,8 +8,10 @@ use super::calls::Call;
 use super::core::Core;
 use super::errors::LockLostError;
 use super::settings::duration;
-use crate::engine::command::{Command, Kind};
-use crate::port::{Action, ClaimAnswer, ClaimId, Proposal, Request, Token, Until, CLAIM_TEXT_BYTES_MAX, URGENT_TOKEN};
+use crate::engine::command::{Command, CommandKind};
+use crate::port::{
+    ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request, Token, Until, CLAIM_TEXT_BYTES_MAX, URGENT_TOKEN,
+};
 use crate::python::hints::{FutureOf, Nothing};
 
 /// The result of `Claims.tick`: (at, token, done, now, claimed).
@@ -69,7 +71,7 @@ impl Claims {
                 note.len()
             )));
         }
-        self.propose(py, &Action::Acquire { claim, name, permits, ttl_ns, note })
+        self.propose(py, &CoordinationAction::Acquire { claim, name, permits, ttl_ns, note })
     }
 
     /// Wait until `claim` holds its name. The future resolves with the fencing token, or fails with `LockLostError` if
@@ -88,13 +90,13 @@ impl Claims {
     /// End `claim`, whether it holds the name or waits. Does nothing if it has ended.
     #[pyo3(signature = (claim: "int"))]
     fn release<'py>(&self, py: Python<'py>, claim: ClaimId) -> PyResult<FutureOf<'py, Nothing>> {
-        self.propose(py, &Action::Release { claim })
+        self.propose(py, &CoordinationAction::Release { claim })
     }
 
     /// Renew all claims of this node. The future resolves before all others that are ready, and does not wait for the
     /// state machine. So locks are renewed even if many entries wait to be applied.
     fn renew<'py>(&self, py: Python<'py>) -> PyResult<FutureOf<'py, Nothing>> {
-        self.propose_with(py, &Action::Renew, URGENT_TOKEN)
+        self.propose_with(py, &CoordinationAction::Renew, URGENT_TOKEN)
     }
 
     /// Let the locks of a client expire when it has ended, because work under them goes on. Otherwise they are free at
@@ -135,14 +137,15 @@ impl Claims {
         done: bool,
         keep: u64,
     ) -> PyResult<FutureOf<'py, TickRow>> {
-        let action = Action::Tick { claim, at_ns: at, is_replicated: replicated, is_done: done, keep_ns: keep };
+        let action =
+            CoordinationAction::Tick { claim, at_ns: at, is_replicated: replicated, is_done: done, keep_ns: keep };
         self.propose(py, &action)
     }
 
     /// Mark the tick that was due at `at` as done, if it is still the last one.
     #[pyo3(signature = (claim: "int", at: "int"))]
     fn finish_tick<'py>(&self, py: Python<'py>, claim: ClaimId, at: u64) -> PyResult<FutureOf<'py, Nothing>> {
-        self.propose(py, &Action::FinishTick { claim, at_ns: at })
+        self.propose(py, &CoordinationAction::FinishTick { claim, at_ns: at })
     }
 
     fn __traverse__(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
@@ -151,12 +154,17 @@ impl Claims {
 }
 
 impl Claims {
-    fn propose<'py, T>(&self, py: Python<'py>, action: &Action) -> PyResult<FutureOf<'py, T>> {
+    fn propose<'py, T>(&self, py: Python<'py>, action: &CoordinationAction) -> PyResult<FutureOf<'py, T>> {
         self.propose_with(py, action, 0)
     }
 
-    fn propose_with<'py, T>(&self, py: Python<'py>, action: &Action, urgency: Token) -> PyResult<FutureOf<'py, T>> {
-        self.core.get().decide(py, Command::of(Kind::Coordination, &action.encode()), urgency)
+    fn propose_with<'py, T>(
+        &self,
+        py: Python<'py>,
+        action: &CoordinationAction,
+        urgency: Token,
+    ) -> PyResult<FutureOf<'py, T>> {
+        self.core.get().decide(py, Command::of(CommandKind::Coordination, &action.encode()), urgency)
     }
 
     fn watch<'py, T>(&self, py: Python<'py>, request: impl FnOnce(Token) -> Request) -> PyResult<FutureOf<'py, T>> {

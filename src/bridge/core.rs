@@ -21,7 +21,7 @@ use super::errors::{
 use super::faults::Faults;
 use super::futures::Futures;
 use super::groups::{self, GroupCores};
-use super::leadership::View;
+use super::leadership::LeadershipView;
 use super::lifecycle::{Phase, Refusal};
 use super::listen_at::ListenAt;
 use super::locks::LockRow;
@@ -33,11 +33,11 @@ use super::outbox::Next;
 use super::owner::{self, ForeignThread, Owner};
 use super::payload::Prefix;
 use super::settings::{duration, Settings};
-use super::start::{start, Joins, Options, Start};
+use super::start::{start, Joins, NodeOptions, Start};
 use super::state::{CursorResult, CursorWaiter, State};
 use super::{drain, payload, status};
 use crate::client::{self, Address, Dialling};
-use crate::engine::command::{Command, Kind};
+use crate::engine::command::{Command, CommandKind};
 use crate::ids::GroupId;
 use crate::measures::Limit;
 use crate::port::{now_ns, Fatal, Port, Proposal, Request, Status, Token, Wake};
@@ -130,7 +130,7 @@ impl Core {
     ) -> PyResult<Self> {
         let waker = Arc::new(LoopWaker::new()?);
         let mut core = Self::idle(&r#loop.0, config, node_id, state_machine, batch, snapshots, waker)?;
-        let options = Options {
+        let options = NodeOptions {
             id: node_id,
             members,
             cluster,
@@ -196,7 +196,7 @@ impl Core {
             Some(path) => Address::Unix(path.into()),
             None => Address::Tcp(address),
         };
-        let options = client::Options {
+        let options = client::ClientOptions {
             addresses: addresses.into_iter().map(address).collect(),
             dialling: Dialling::to(cluster, core.settings.tuning.tls.clone()),
             session_ttl,
@@ -208,7 +208,7 @@ impl Core {
             None => Start::Client(options),
             Some((host, group, name)) => {
                 core.group_name = Some(name);
-                let options = client::Options { group: Some(group), ..options };
+                let options = client::ClientOptions { group: Some(group), ..options };
                 Start::Beside(options, Arc::clone(&host.get().running(r#loop.0.py())?.inbox))
             }
         });
@@ -305,7 +305,7 @@ impl Core {
         if self.owner.check() == Err(ForeignThread::Process) {
             self.check_owner()?;
         }
-        let command = self.copy(py, &data.0, Prefix::Kind(Kind::Application))?;
+        let command = self.copy(py, &data.0, Prefix::Kind(CommandKind::Application))?;
         let times = deadline(timeout)?;
         let port = self.running(py)?;
         self.check_time(timeout)?;
@@ -544,7 +544,7 @@ impl Core {
     /// term is None, except while this node leads and its state machine has applied everything that was committed
     /// before that term.
     #[getter]
-    fn leadership(&self, py: Python<'_>) -> PyResult<View> {
+    fn leadership(&self, py: Python<'_>) -> PyResult<LeadershipView> {
         self.check_loop(py)?;
         Ok(self.state.lock().leadership.view())
     }

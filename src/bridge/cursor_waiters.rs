@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 /// Waiters ordered by index, then by arrival.
 pub struct CursorWaiters<T> {
-    waiting: BTreeMap<(u64, u64), Waiting<T>>,
+    waiting: BTreeMap<(u64, u64), TimedWaiter<T>>,
     arrivals: u64,
     with_deadline: usize,
 }
 
-struct Waiting<T> {
+struct TimedWaiter<T> {
     waiter: T,
     deadline_ns: Option<u64>,
 }
@@ -25,7 +25,7 @@ impl<T> CursorWaiters<T> {
     pub fn insert(&mut self, index: u64, deadline_ns: Option<u64>, waiter: T) {
         self.arrivals += 1;
         self.with_deadline += usize::from(deadline_ns.is_some());
-        self.waiting.insert((index, self.arrivals), Waiting { waiter, deadline_ns });
+        self.waiting.insert((index, self.arrivals), TimedWaiter { waiter, deadline_ns });
     }
 
     /// Removes and returns one waiter whose index is not above `applied`.
@@ -45,7 +45,7 @@ impl<T> CursorWaiters<T> {
             return Vec::new();
         }
         let now_ns = now_ns();
-        let is_late = |waiting: &Waiting<T>| waiting.deadline_ns.is_some_and(|deadline| deadline <= now_ns);
+        let is_late = |waiting: &TimedWaiter<T>| waiting.deadline_ns.is_some_and(|deadline| deadline <= now_ns);
         let late: Vec<_> = self.waiting.iter().filter(|(_, waiting)| is_late(waiting)).map(|(key, _)| *key).collect();
         self.with_deadline -= late.len();
         late.iter().filter_map(|key| self.waiting.remove(key)).map(|waiting| waiting.waiter).collect()

@@ -22,7 +22,7 @@ use super::futures::Futures;
 use super::group_rows;
 use super::lifecycle::Phase;
 use super::locks;
-use super::machine::{self, ApplyFailed, Outcome, BATCH};
+use super::machine::{self, ApplyFailed, ApplyOutcome, BATCH};
 use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
 use crate::port::capture::Capture;
 use crate::port::{
@@ -302,7 +302,7 @@ impl Drain<'_> {
 
     /// Resolves the proposal's future with `outcome`, if this node proposed the entry. Logs an exception that no caller
     /// receives.
-    fn resolve_proposal(&mut self, py: Python<'_>, applied: &Applied, outcome: Outcome<'_>) {
+    fn resolve_proposal(&mut self, py: Python<'_>, applied: &Applied, outcome: ApplyOutcome<'_>) {
         let (index, token) = (applied.index, applied.token);
         if let Some(client) = applied.command.client_header() {
             // Every node keeps a client's result, because the client may ask any of them for it again.

@@ -13,8 +13,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::clock;
-use crate::driver::{Listen, Options};
-use crate::engine::command::Kind;
+use crate::driver::{Listen, NodeOptions};
+use crate::engine::command::CommandKind;
 use crate::engine::FIRST_GROUP;
 use crate::port::capture::Captures;
 use crate::port::thread::{SpawnError, Spawned};
@@ -28,7 +28,7 @@ const TERM: u64 = 1;
 const NO_MAJORITY: &str = "an echo with several members has no leader";
 
 /// Starts the echo's thread.
-pub fn spawn(options: Options, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
+pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
     let parker = Arc::new(Parker::default());
     let held = options.durable_applied.map_or(0, |(index, _)| index);
     let store = Arc::new(match &options.data_dir {
@@ -215,7 +215,7 @@ impl Echo {
 
     fn take(&mut self, batch: &mut InboxBatch) {
         for proposal in batch.proposals.drain(..) {
-            if proposal.command.header().kind == Kind::Coordination {
+            if proposal.command.header().kind == CommandKind::Coordination {
                 self.refuse(proposal.token, "the echo has no locks");
             } else if self.is_alone {
                 self.waiting.push_back(proposal);

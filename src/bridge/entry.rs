@@ -6,7 +6,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyTuple};
 
-use crate::engine::command::Kind;
+use crate::engine::command::CommandKind;
 use crate::port::Applied;
 
 const NANOSECONDS: f64 = 1e9;
@@ -47,7 +47,7 @@ impl Entry {
     pub fn from_applied(py: Python<'_>, applied: &Applied) -> Self {
         let header = applied.command.header();
         // State machines do not see whether a proposal had a key.
-        let kind = if header.kind.is_applications() { Kind::Application } else { header.kind };
+        let kind = if header.kind.is_applications() { CommandKind::Application } else { header.kind };
         Self {
             index: applied.index,
             term: applied.term,

@@ -10,14 +10,14 @@ use crate::driver::faults;
 ///
 /// All nodes of a cluster share one object. May be called from any thread.
 #[pyclass(frozen, module = "aioraft._core")]
-pub struct Faults(pub(super) faults::Faults);
+pub struct Faults(pub(super) faults::InjectedFaults);
 
 #[pymethods]
 impl Faults {
     #[new]
     #[pyo3(signature = (seed: "int"))]
     fn new(seed: u64) -> Self {
-        Self(faults::Faults::new(seed))
+        Self(faults::InjectedFaults::new(seed))
     }
 
     /// Drop everything that node `source` sends to node `target`, or stop doing so. Connections stay open.

@@ -17,8 +17,8 @@ use super::drain::{self, SLICE};
 use super::group_rows::GroupRow;
 use super::lifecycle::Phase;
 use super::loop_waker::LoopWakerHandle;
-use crate::engine::command::{Command, Kind};
-use crate::engine::group_table::{check_texts, Action};
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::group_table::{check_texts, TableAction};
 use crate::ids::GroupId;
 use crate::port::{GroupListing, GroupOrder, Request};
 use crate::python::hints::FutureOf;
@@ -171,14 +171,14 @@ impl Groups {
     #[pyo3(signature = (kind: "str", name: "str", replicas: "int" = 0))]
     fn create<'py>(&self, py: Python<'py>, kind: String, name: String, replicas: u64) -> PyResult<FutureOf<'py, u64>> {
         check_texts(&kind, &name).map_err(PyValueError::new_err)?;
-        self.propose(py, &Action::Create { kind, name, replicas })
+        self.propose(py, &TableAction::Create { kind, name, replicas })
     }
 
     /// Remove the group of this kind and name with its state. The future resolves with its number, or with 0 if there is
     /// none.
     #[pyo3(signature = (kind: "str", name: "str"))]
     fn remove<'py>(&self, py: Python<'py>, kind: String, name: String) -> PyResult<FutureOf<'py, u64>> {
-        self.propose(py, &Action::RemoveNamed { kind, name })
+        self.propose(py, &TableAction::RemoveNamed { kind, name })
     }
 
     /// List the groups of this kind whose names contain `name`; empty strings match all. The future resolves with at
@@ -248,8 +248,8 @@ impl Groups {
 }
 
 impl Groups {
-    fn propose<'py>(&self, py: Python<'py>, action: &Action) -> PyResult<FutureOf<'py, u64>> {
-        self.core.get().decide(py, Command::of(Kind::Group, &action.encode()), 0)
+    fn propose<'py>(&self, py: Python<'py>, action: &TableAction) -> PyResult<FutureOf<'py, u64>> {
+        self.core.get().decide(py, Command::of(CommandKind::Group, &action.encode()), 0)
     }
 }
 

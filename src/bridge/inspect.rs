@@ -8,7 +8,7 @@ use raft::eraftpb::{ConfState, HardState};
 
 use super::errors::{ConfigError, FatalError, RaftError};
 use crate::driver::inspect::{GroupName, GroupReport, GuardReport, Report};
-use crate::engine::formation::{Identity, Stage};
+use crate::engine::formation::{FormationStage, Identity};
 use crate::engine::membership::Membership;
 use crate::engine::{NodeId, FIRST_GROUP};
 use crate::node::identity::NodeRecord;
@@ -94,9 +94,9 @@ fn node_to_dict<'py>(py: Python<'py>, node: &NodeRecord) -> PyResult<Bound<'py, 
         identity: hex(node.identity),
         boot: node.boot,
         stage: match node.stage {
-            Stage::Unformed => "unformed",
-            Stage::Prepared(_) => "prepared",
-            Stage::Formed(_) => "formed",
+            FormationStage::Unformed => "unformed",
+            FormationStage::Prepared(_) => "prepared",
+            FormationStage::Formed(_) => "formed",
         },
         founders: node.stage.identities().into_iter().flatten().map(founder).collect::<PyResult<Vec<_>>>()?,
         peers: node.peers.iter().map(peer).collect::<PyResult<Vec<_>>>()?,

@@ -4,7 +4,7 @@ use crate::engine::NodeId;
 use crate::port::Leadership;
 
 /// (version, term, leader, leading term).
-pub type View = (u64, u64, Option<NodeId>, Option<u64>);
+pub type LeadershipView = (u64, u64, Option<NodeId>, Option<u64>);
 
 /// The last known leadership. A new leader counts as leading only after its application has applied everything that was
 /// committed before its term, and so reads current state.
@@ -56,7 +56,7 @@ impl ObservedLeadership {
     }
 
     /// What `Core.leadership` returns.
-    pub fn view(&self) -> View {
+    pub fn view(&self) -> LeadershipView {
         (self.version, self.shown.0, self.shown.1, self.shown.2)
     }
 

@@ -15,7 +15,7 @@ use super::chunks::Chunks;
 use super::core::Core;
 use super::entry::Entry;
 use super::errors::ApplyError;
-use crate::engine::command::Kind;
+use crate::engine::command::CommandKind;
 use crate::port::capture;
 use crate::port::Applied;
 use crate::storage::snapshot::{Form, SnapshotFile};
@@ -43,7 +43,7 @@ pub struct Machine {
 }
 
 /// The result of `apply` for one entry: its return value, or the exception that it raised.
-pub type Outcome<'py> = Result<Bound<'py, PyAny>, PyErr>;
+pub type ApplyOutcome<'py> = Result<Bound<'py, PyAny>, PyErr>;
 
 /// The state machine has failed. The current entry is not applied, and this node, or its copy of the group, must stop.
 pub struct ApplyFailed {
@@ -64,7 +64,7 @@ impl Machine {
     }
 
     /// Encodes a result for a client.
-    pub fn encode(&self, py: Python<'_>, outcome: &Outcome<'_>) -> Vec<u8> {
+    pub fn encode(&self, py: Python<'_>, outcome: &ApplyOutcome<'_>) -> Vec<u8> {
         let (method, value) = match outcome {
             Ok(value) => ("of_result", value.clone()),
             Err(error) => ("of_error", error.value(py).clone().into_any()),
@@ -114,7 +114,7 @@ impl Machine {
 
     /// Answers a client's query. If the application raises a BaseException that is not an Exception, the node stops, as
     /// for `apply`.
-    pub fn query(&self, py: Python<'_>, kind: Kind, question: &[u8]) -> Result<Vec<u8>, ApplyFailed> {
+    pub fn query(&self, py: Python<'_>, kind: CommandKind, question: &[u8]) -> Result<Vec<u8>, ApplyFailed> {
         let question = PyBytes::new(py, question);
         let answer = self.outcomes.bind(py).call_method1("ask", (&self.object, kind as u8, question));
         answer.and_then(|answer| self.limit_length(&answer)).map_err(|cause| {
@@ -131,7 +131,7 @@ impl Machine {
     /// exceptions leave the entry unapplied instead: those that depend on the replica (no memory, no stack, a failed
     /// system call, or a group with one of these), and those not meant for `apply` (KeyboardInterrupt). If `apply`
     /// returns an awaitable, the result is a TypeError, because no replica awaits it.
-    pub fn apply<'py>(&self, py: Python<'py>, applied: &Applied) -> Result<Outcome<'py>, ApplyFailed> {
+    pub fn apply<'py>(&self, py: Python<'py>, applied: &Applied) -> Result<ApplyOutcome<'py>, ApplyFailed> {
         let entry =
             Bound::new(py, Entry::from_applied(py, applied)).map_err(|error| self.no_entry(applied.index, error))?;
         match self.call.bind(py).call1((entry,)) {
@@ -143,7 +143,7 @@ impl Machine {
     }
 
     /// Applies several entries. Returns one result for each.
-    pub fn apply_batch<'py>(&self, py: Python<'py>, batch: &[Applied]) -> Result<Vec<Outcome<'py>>, ApplyFailed> {
+    pub fn apply_batch<'py>(&self, py: Python<'py>, batch: &[Applied]) -> Result<Vec<ApplyOutcome<'py>>, ApplyFailed> {
         let first = batch.first().map_or(0, |applied| applied.index);
         let entries = batch.iter().map(|applied| Entry::from_applied(py, applied));
         let entries = PyList::new(py, entries.collect::<Vec<_>>()).map_err(|error| self.no_entry(first, error))?;

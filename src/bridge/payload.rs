@@ -6,11 +6,13 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
 use super::errors::ProposalTooLargeError;
-use crate::engine::command::{Command, Kind, KEY_LEN};
+use crate::engine::command::{Command, CommandKind, KEY_LEN};
 
 /// Checks the kind of a proposal. See [`super::entry::Entry`].
-pub fn kind(number: u8) -> PyResult<Kind> {
-    let known = [Kind::Application, Kind::Object, Kind::Note].into_iter().find(|kind| *kind as u8 == number);
+pub fn kind(number: u8) -> PyResult<CommandKind> {
+    let known = [CommandKind::Application, CommandKind::Object, CommandKind::Note]
+        .into_iter()
+        .find(|kind| *kind as u8 == number);
     known.ok_or_else(|| PyValueError::new_err(format!("kind = {number}: it must be 1, 4 or 5")))
 }
 
@@ -18,7 +20,7 @@ pub fn kind(number: u8) -> PyResult<Kind> {
 #[derive(Clone, Copy)]
 pub enum Prefix<'a> {
     /// Only the command's kind.
-    Kind(Kind),
+    Kind(CommandKind),
     /// An idempotency key, as `aioraft._entries` encodes it.
     Key(&'a [u8; KEY_LEN]),
 }
@@ -28,7 +30,7 @@ impl Prefix<'_> {
     fn with(self, bytes: &[u8]) -> Command {
         match self {
             Self::Kind(kind) => Command::of(kind, bytes),
-            Self::Key(key) => Command::of(Kind::Keyed, &[key, bytes].concat()),
+            Self::Key(key) => Command::of(CommandKind::Keyed, &[key, bytes].concat()),
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::port::{Inbox, Request, Wake};
 use super::echo;
 
 pub use crate::driver::options::Joins;
-pub use crate::driver::{Listen, Options};
+pub use crate::driver::{Listen, NodeOptions};
 pub use crate::node::{AdminFrom, Tuning};
 pub use crate::port::thread::{SpawnError, Spawned};
 pub use crate::transport::tls::certificate::Rights;
@@ -19,14 +19,14 @@ pub use crate::transport::tls::Files;
 #[allow(clippy::large_enum_variant)] // each `Core` has only one
 pub enum Start {
     /// A node of a cluster.
-    Node(Options),
+    Node(NodeOptions),
     /// The echo driver, which has no Raft.
     #[cfg(feature = "echo")]
-    Echo(Options),
+    Echo(NodeOptions),
     /// A client of a cluster.
-    Client(client::Options),
+    Client(client::ClientOptions),
     /// A client on the thread of another driver, which has this inbox.
-    Beside(client::Options, Arc<Inbox>),
+    Beside(client::ClientOptions, Arc<Inbox>),
 }
 
 /// Starts the driver's thread. `application` wakes the event loop when the driver has completions.

@@ -7,14 +7,14 @@ use super::calls::{PendingCall, Question};
 use super::link::{Host, Link};
 use super::options::Address;
 use super::session::{Client, HEARTBEAT};
-use crate::engine::command::{Command, Kind as CommandKind};
+use crate::engine::command::{Command, CommandKind};
 use crate::engine::NodeId;
 use crate::port::{Applied, CallEnd, ClaimAnswer, Completion, Failure, Fatal, Leadership, PeerStatus, Token};
-use crate::transport::admin::messages::{Locks, Peer, Status};
+use crate::transport::admin::messages::{ListedPeer, LockList, Status};
 use crate::transport::client::answers::{decode_claims, decode_range};
-use crate::transport::client::messages::{read_answers, Problem, Reply, Request, ANSWERS_BYTES_MAX};
+use crate::transport::client::messages::{read_answers, ClientRequest, Problem, Reply, ANSWERS_BYTES_MAX};
 use crate::transport::handshake::decode_refusal;
-use crate::transport::wire::{printable, Kind, WireError};
+use crate::transport::wire::{printable, FrameKind, WireError};
 
 /// The reason of a failure when an answer cannot be decoded.
 const UNREADABLE: &str = "the answer cannot be decoded: does the node run another version of aioraft?";
@@ -36,23 +36,23 @@ impl Client {
         let was_open = host.is_open;
         while let Some((header, body)) = duplex.next_frame(ANSWERS_BYTES_MAX).map_err(|error| error.to_string())? {
             match header.kind {
-                Kind::ClientAnswer => {
+                FrameKind::ClientAnswer => {
                     for answer in read_answers(body) {
                         self.handle_answer(answer.map_err(|error| error.to_string())?, host)?;
                     }
                 }
-                Kind::Refuse => {
+                FrameKind::Refuse => {
                     let refusal = decode_refusal(body).map_err(|error| error.to_string())?;
                     return Err(format!("it refuses this client: {refusal}"));
                 }
-                Kind::Goodbye => return Err("it is closing its connections".to_owned()),
+                FrameKind::Goodbye => return Err("it is closing its connections".to_owned()),
                 other => return Err(WireError::Unexpected(other).to_string()),
             }
         }
         if was_open && !host.is_open || !was_open && host.session != self.session {
             self.open(link);
         } else if !was_open && link.host.is_open && self.is_following {
-            link.put(&Request::Follow);
+            link.put(&ClientRequest::Follow);
         }
         Ok(())
     }
@@ -195,7 +195,7 @@ impl Client {
             Question::WatchClaim { .. } | Question::WatchHolders { .. } => {
                 decode_claims(answer).map(|answer| Completion::Ended(token, CallEnd::Answered { index, answer }))
             }
-            Question::Locks { .. } => Locks::decode(answer).ok().map(|locks| {
+            Question::Locks { .. } => LockList::decode(answer).ok().map(|locks| {
                 let now_ns = locks.now_ns;
                 Completion::Locks { token, held: locks.held(), now_ns }
             }),
@@ -282,7 +282,7 @@ impl Client {
 
     fn refresh_status(&mut self, host: NodeId, from: Status) {
         let peer = |id, address: String| PeerStatus { id, address, connected: id == host, ..PeerStatus::default() };
-        let others = from.peers.into_iter().map(|Peer { id, address, .. }| peer(id, address));
+        let others = from.peers.into_iter().map(|ListedPeer { id, address, .. }| peer(id, address));
         let mut peers: Vec<_> = others.chain([peer(host, from.address)]).collect();
         peers.sort_by_key(|peer| peer.id);
         let mut status = self.port.status.lock();

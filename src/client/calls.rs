@@ -3,30 +3,30 @@
 
 use std::collections::BTreeMap;
 
-use crate::engine::command::Kind;
+use crate::engine::command::CommandKind;
 use crate::port::{ClaimId, Token, Until};
-use crate::transport::client::messages::{Ask, Request};
+use crate::transport::client::messages::{ClientAsk, ClientRequest};
 
-/// The content of a call: an [`Ask`] that owns its data.
+/// The content of a call: an [`ClientAsk`] that owns its data.
 #[derive(Debug)]
 pub enum Question {
     Barrier,
     Range { after: u64, max_bytes: u64 },
     WatchClaim { claim: ClaimId, until: Until },
     WatchHolders { name: String, seen: Vec<u64> },
-    Query { kind: Kind, is_stale: bool, payload: Vec<u8> },
+    Query { kind: CommandKind, is_stale: bool, payload: Vec<u8> },
     Locks { most: u64, name: String },
 }
 
 impl Question {
-    fn ask(&self) -> Ask<'_> {
+    fn ask(&self) -> ClientAsk<'_> {
         match self {
-            Self::Barrier => Ask::Barrier,
-            Self::Range { after, max_bytes } => Ask::Range { after: *after, max_bytes: *max_bytes },
-            Self::WatchClaim { claim, until } => Ask::WatchClaim { claim: *claim, until: *until },
-            Self::WatchHolders { name, seen } => Ask::WatchHolders { name, seen: seen.clone() },
-            Self::Query { kind, is_stale, payload } => Ask::Query { kind: *kind, is_stale: *is_stale, payload },
-            Self::Locks { most, name } => Ask::Locks { most: *most, name },
+            Self::Barrier => ClientAsk::Barrier,
+            Self::Range { after, max_bytes } => ClientAsk::Range { after: *after, max_bytes: *max_bytes },
+            Self::WatchClaim { claim, until } => ClientAsk::WatchClaim { claim: *claim, until: *until },
+            Self::WatchHolders { name, seen } => ClientAsk::WatchHolders { name, seen: seen.clone() },
+            Self::Query { kind, is_stale, payload } => ClientAsk::Query { kind: *kind, is_stale: *is_stale, payload },
+            Self::Locks { most, name } => ClientAsk::Locks { most: *most, name },
         }
     }
 
@@ -83,7 +83,7 @@ impl Calls {
         now_ns: u64,
         bytes_max: usize,
         lists_locks: bool,
-        mut put: impl FnMut(&Request<'_>),
+        mut put: impl FnMut(&ClientRequest<'_>),
     ) -> Vec<(usize, PendingCall)> {
         let mut too_long = Vec::new();
         let held_back = if lists_locks { std::mem::take(&mut self.held_back) } else { Vec::new() };
@@ -97,7 +97,7 @@ impl Calls {
                 u64::MAX => u64::MAX,
                 deadline_ns => deadline_ns.saturating_sub(now_ns).div_ceil(1_000_000),
             };
-            let request = Request::Ask { call: *number, timeout_ms, ask: call.question.ask() };
+            let request = ClientRequest::Ask { call: *number, timeout_ms, ask: call.question.ask() };
             match request.size() {
                 bytes if bytes > bytes_max => too_long.push((bytes, *number)),
                 _ => put(&request),
@@ -155,7 +155,7 @@ mod tests {
         let mut sent = |lists_locks| {
             let mut numbers = Vec::new();
             let too_long = calls.send(0, usize::MAX, lists_locks, |request| match request {
-                Request::Ask { call, .. } => numbers.push(*call),
+                ClientRequest::Ask { call, .. } => numbers.push(*call),
                 other => panic!("{other:?}"),
             });
             assert!(too_long.is_empty());

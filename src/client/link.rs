@@ -13,12 +13,12 @@ use super::options::Address;
 use crate::engine::NodeId;
 use crate::transport::client::dialer::{Reached, Unreached};
 use crate::transport::client::duplex::{Duplex, FRAME_BYTES_SOFT_MAX};
-use crate::transport::client::messages::Request;
+use crate::transport::client::messages::ClientRequest;
 
 type Dial = Pin<Box<dyn Future<Output = Result<Reached, Unreached>>>>;
 
 /// An event that ends a wait.
-pub enum Event {
+pub enum LinkEvent {
     /// A call of the application, or a timer.
     Woken,
     /// Data or an error on the connection to the host.
@@ -41,19 +41,19 @@ pub struct Links {
 
 impl Links {
     /// Ready when something has happened on a connection. `is_reading` says whether to read results from the host.
-    pub fn poll(&mut self, is_reading: bool, context: &mut Context<'_>) -> Poll<Event> {
+    pub fn poll(&mut self, is_reading: bool, context: &mut Context<'_>) -> Poll<LinkEvent> {
         let host = self.host.as_mut();
         if let Some(Poll::Ready(polled)) = host.map(|link| link.poll(is_reading || !link.host.is_open, context)) {
-            return Poll::Ready(Event::Host(polled));
+            return Poll::Ready(LinkEvent::Host(polled));
         }
         if let Some(Poll::Ready(polled)) = self.successor.as_mut().map(|link| link.poll(true, context)) {
-            return Poll::Ready(Event::Successor(polled));
+            return Poll::Ready(LinkEvent::Successor(polled));
         }
         if let Some((address, dial)) = &mut self.dialling {
             if let Poll::Ready(dialled) = dial.as_mut().poll(context) {
                 let address = address.clone();
                 self.dialling = None;
-                return Poll::Ready(Event::Dialled(address, Box::new(dialled)));
+                return Poll::Ready(LinkEvent::Dialled(address, Box::new(dialled)));
             }
         }
         Poll::Pending
@@ -135,7 +135,7 @@ impl Link {
         Self { duplex, host }
     }
 
-    pub fn put(&mut self, request: &Request<'_>) {
+    pub fn put(&mut self, request: &ClientRequest<'_>) {
         if request.size() > FRAME_BYTES_SOFT_MAX {
             // A large request fits only into a frame of its own.
             self.duplex.close_frame();

@@ -26,7 +26,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-pub use self::options::{Address, Dialling, Options};
+pub use self::options::{Address, ClientOptions, Dialling};
 use crate::port::thread::{self, SpawnError, Spawned, Start, UnstartedClient};
 use crate::port::{Port, Status, Wake};
 
@@ -36,7 +36,7 @@ use crate::port::{Port, Status, Wake};
 ///
 /// # Errors
 /// The operating system cannot start a thread.
-pub fn spawn(options: Options, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
+pub fn spawn(options: ClientOptions, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
     let start = Start {
         what: "client",
         name: "aioraft-client".to_owned(),
@@ -49,7 +49,7 @@ pub fn spawn(options: Options, application: Box<dyn Wake>) -> Result<Spawned, Sp
 }
 
 /// As [`spawn`], but on the thread of a node or of another client, which must be sent the returned value.
-pub fn beside(options: Options, application: Box<dyn Wake>) -> (Port, UnstartedClient) {
+pub fn beside(options: ClientOptions, application: Box<dyn Wake>) -> (Port, UnstartedClient) {
     thread::beside(status(), application, |port, wake| session::Client::new(options, port, wake).run())
 }
 

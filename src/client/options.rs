@@ -7,7 +7,7 @@ pub use crate::transport::client::dialer::{Address, Dialling};
 
 /// The options of a client.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ClientOptions {
     /// The addresses of nodes, at least one. The first node that answers becomes the host.
     pub addresses: Vec<Address>,
     /// How to connect to them.

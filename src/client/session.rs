@@ -11,16 +11,16 @@ use super::answers::locks_unsupported;
 use super::calls::{Calls, PendingCall, Question};
 use super::deliveries::Deliveries;
 use super::hosts::Hosts;
-use super::link::{broken, Event, Link, Links};
-use super::options::{Address, Options};
+use super::link::{broken, Link, LinkEvent, Links};
+use super::options::{Address, ClientOptions};
 use super::proposals::{PendingProposal, Proposals};
-use crate::engine::command::Kind;
+use crate::engine::command::CommandKind;
 use crate::engine::NodeId;
 use crate::port::{
     now_ns, CallEnd, Completion, Failure, Fatal, InboxBatch, Leadership, Port, Proposal, Request, Token,
 };
 use crate::transport::client::dialer::{Reached, Unreached};
-use crate::transport::client::messages::{request_bytes_max, Ask, Request as Message};
+use crate::transport::client::messages::{request_bytes_max, ClientAsk, ClientRequest};
 use crate::transport::LogLimiter;
 
 /// The call number of heartbeats, which ask for the host's status. The application's calls have other numbers.
@@ -37,7 +37,7 @@ const GOODBYE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A client.
 pub struct Client {
-    pub(super) options: Options,
+    pub(super) options: ClientOptions,
     pub(super) port: Port,
     wake: Arc<Notify>,
     /// The id of the client's session, or 0 if it has none.
@@ -70,7 +70,7 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(options: Options, port: Port, wake: Arc<Notify>) -> Self {
+    pub fn new(options: ClientOptions, port: Port, wake: Arc<Notify>) -> Self {
         Self {
             hosts: Hosts::new(options.addresses.clone(), Instant::now()),
             options,
@@ -112,23 +112,23 @@ impl Client {
                 break;
             }
             match self.wait().await {
-                Event::Woken => {}
-                Event::Host(polled) => self.handle_host(polled),
-                Event::Successor(polled) => self.handle_successor(polled),
-                Event::Dialled(address, dialled) => self.handle_dialled(address, *dialled),
+                LinkEvent::Woken => {}
+                LinkEvent::Host(polled) => self.handle_host(polled),
+                LinkEvent::Successor(polled) => self.handle_successor(polled),
+                LinkEvent::Dialled(address, dialled) => self.handle_dialled(address, *dialled),
             }
         }
         self.end().await
     }
 
-    async fn wait(&mut self) -> Event {
+    async fn wait(&mut self) -> LinkEvent {
         let (until, wake, is_reading) = (self.next_timer(), Arc::clone(&self.wake), self.is_reading());
         tokio::select! {
             biased;
             event = poll_fn(|context| self.links.poll(is_reading, context)) => event,
-            () = tokio::task::yield_now(), if self.has_more => Event::Woken,
-            () = wake.notified() => Event::Woken,
-            () = sleep_until(until) => Event::Woken,
+            () = tokio::task::yield_now(), if self.has_more => LinkEvent::Woken,
+            () = wake.notified() => LinkEvent::Woken,
+            () = sleep_until(until) => LinkEvent::Woken,
         }
     }
 
@@ -172,7 +172,7 @@ impl Client {
             Request::Follow => {
                 if !std::mem::replace(&mut self.is_following, true) {
                     if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) {
-                        link.put(&Message::Follow);
+                        link.put(&ClientRequest::Follow);
                     }
                 }
                 return;
@@ -213,7 +213,7 @@ impl Client {
         }
         for (number, PendingCall { token, .. }) in self.calls.take_late(now_ns) {
             if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) {
-                link.put(&Message::Cancel { call: number });
+                link.put(&ClientRequest::Cancel { call: number });
             }
             let reason = self.obstacle();
             self.fail(token, Failure::TimedOutUnsent { reason });
@@ -258,7 +258,7 @@ impl Client {
             if is_reading {
                 link.host.unanswered_since.get_or_insert(now);
             }
-            link.put(&Message::Ask { call: HEARTBEAT, timeout_ms: u64::MAX, ask: Ask::Status });
+            link.put(&ClientRequest::Ask { call: HEARTBEAT, timeout_ms: u64::MAX, ask: ClientAsk::Status });
         }
         if self.dials_at().is_some_and(|due| now >= due) {
             self.dial(now);
@@ -341,8 +341,8 @@ impl Client {
         let ttl_ns = u64::try_from(self.options.session_ttl.as_nanos()).unwrap_or(u64::MAX);
         (link.host.session, link.host.since) = (self.session, Instant::now());
         link.put(&match self.options.group {
-            None => Message::Open { session: self.session, ttl_ns },
-            Some(group) => Message::OpenGroup { session: self.session, ttl_ns, group },
+            None => ClientRequest::Open { session: self.session, ttl_ns },
+            Some(group) => ClientRequest::OpenGroup { session: self.session, ttl_ns, group },
         });
     }
 
@@ -419,17 +419,17 @@ impl Client {
             // The floor is sent only together with other requests.
             if floor > link.host.floor && (self.proposals.has_unsent() || link.duplex.unsent_bytes() > 0) {
                 link.host.floor = floor;
-                link.put(&Message::AnsweredBelow(floor));
+                link.put(&ClientRequest::AnsweredBelow(floor));
             }
             while link.duplex.unsent_bytes() < UNSENT_BYTES_MAX {
                 let Some((number, proposal)) = self.proposals.send_next() else { break };
-                let (payload, kind) = (proposal.command.body(), Kind::of(proposal.command.as_bytes()));
-                let kind = kind.unwrap_or(Kind::Application);
+                let (payload, kind) = (proposal.command.body(), CommandKind::of(proposal.command.as_bytes()));
+                let kind = kind.unwrap_or(CommandKind::Application);
                 let bytes = proposal.command.payload().len();
                 if bytes as u64 > link.host.payload_bytes_max {
                     refused.push((number, bytes));
                 } else {
-                    link.put(&Message::Propose { number, kind, payload });
+                    link.put(&ClientRequest::Propose { number, kind, payload });
                 }
             }
             let lists_locks = link.host.lists_locks == Some(true);
@@ -532,7 +532,7 @@ impl Client {
         self.deliver();
         if let Some(mut link) = self.links.host.take().filter(|link| link.host.is_open) {
             if !self.keeps_session {
-                link.put(&Message::Close);
+                link.put(&ClientRequest::Close);
             }
             // If this fails, the session expires.
             let _ = timeout(GOODBYE_TIMEOUT, link.disconnect()).await;

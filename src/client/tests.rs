@@ -18,13 +18,13 @@ use tokio::time::timeout;
 
 use self::host::{Cluster, Host, Quirk, CLUSTER};
 use super::*;
-use crate::engine::command::{Command, Kind};
+use crate::engine::command::{Command, CommandKind};
 use crate::port::{now_ns, CallEnd, ClaimAnswer, Completion, Failure, Proposal, Request, Token, Until};
 use crate::test_log::TestLog;
-use crate::transport::admin::messages::Peer;
+use crate::transport::admin::messages::ListedPeer;
 use crate::transport::client::messages::{request_bytes_max, REQUESTS_SPARE_BYTES};
 use crate::transport::client::socket::{ClientSocket, SocketError};
-use crate::transport::Options as HostOptions;
+use crate::transport::NetworkOptions;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -45,8 +45,8 @@ impl Wake for WakeTest {
     }
 }
 
-fn options(addresses: Vec<Address>) -> Options {
-    Options {
+fn options(addresses: Vec<Address>) -> ClientOptions {
+    ClientOptions {
         addresses,
         dialling: Dialling {
             cluster: CLUSTER.into(),
@@ -77,14 +77,14 @@ struct App {
 }
 
 impl App {
-    fn new(options: Options) -> Self {
+    fn new(options: ClientOptions) -> Self {
         let notify = Arc::new(Notify::new());
         let spawned = spawn(options, Box::new(WakeTest(notify.clone()))).unwrap();
         Self { spawned, notify, seen: VecDeque::new(), results: Vec::new() }
     }
 
     /// Starts a client, and waits until its session is open.
-    async fn started(options: Options) -> Self {
+    async fn started(options: ClientOptions) -> Self {
         let mut app = Self::new(options);
         app.until("the start", |completion| matches!(completion, Completion::Listening { .. }).then_some(())).await;
         app
@@ -182,7 +182,7 @@ fn payloads(tokens: impl IntoIterator<Item = Token>) -> Vec<Vec<u8>> {
 fn commands_are_applied_in_order_and_their_results_come_back() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let host = Host::start(1, &cluster, HostOptions::default());
+        let host = Host::start(1, &cluster, NetworkOptions::default());
         let mut app = App::started(options(vec![at(&host)])).await;
         app.propose(1..=1000, None);
         app.has_results(1000).await;
@@ -204,7 +204,7 @@ fn commands_are_applied_in_order_and_their_results_come_back() {
 fn a_new_host_gets_everything_again_in_order_and_nothing_is_applied_twice() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let hosts = [1, 2, 3].map(|id| Host::start(id, &cluster, HostOptions::default()));
+        let hosts = [1, 2, 3].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
         hosts[0].quirk.set(Quirk::KeepsResults);
         hosts[1].quirk.set(Quirk::Ignores);
         let mut app = App::started(options(hosts.iter().map(|host| at(host)).collect())).await;
@@ -226,7 +226,7 @@ fn a_new_host_gets_everything_again_in_order_and_nothing_is_applied_twice() {
 fn a_timeout_reports_whether_the_command_was_sent() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let host = Host::start(1, &cluster, HostOptions::default());
+        let host = Host::start(1, &cluster, NetworkOptions::default());
         host.quirk.set(Quirk::Ignores);
         let mut app = App::started(options(vec![at(&host)])).await;
         app.propose([1], Some(Duration::from_millis(50)));
@@ -254,7 +254,7 @@ fn a_timeout_reports_whether_the_command_was_sent() {
 fn a_client_goes_to_the_leader_and_loses_nothing_on_the_way() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, HostOptions::default()));
+        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
         one.quirk.set(Quirk::Ignores);
         let mut app = App::started(options(vec![at(&one)])).await;
         app.propose(1..=10, None);
@@ -272,9 +272,9 @@ fn a_client_goes_to_the_leader_and_loses_nothing_on_the_way() {
 fn a_client_stays_where_it_is_while_the_leader_cannot_be_reached() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let host = Host::start(1, &cluster, HostOptions::default());
+        let host = Host::start(1, &cluster, NetworkOptions::default());
         let log = TestLog::default();
-        let mut app = App::started(Options { dispatch: log.dispatch(), ..options(vec![at(&host)]) }).await;
+        let mut app = App::started(ClientOptions { dispatch: log.dispatch(), ..options(vec![at(&host)]) }).await;
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         *cluster.leader.borrow_mut() = (2, closed.to_string());
         host.send_leader();
@@ -294,7 +294,7 @@ fn a_client_stays_where_it_is_while_the_leader_cannot_be_reached() {
 fn a_client_leaves_a_leader_whose_application_hangs() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, HostOptions::default()));
+        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
         one.quirk.set(Quirk::Hangs);
         *cluster.leader.borrow_mut() = (1, one.address.to_string());
         let mut options = options(vec![at(&one), at(&two)]);
@@ -314,10 +314,10 @@ fn a_client_leaves_a_leader_whose_application_hangs() {
 fn a_host_that_closes_sends_its_clients_away_before_it_ends() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, HostOptions::default()));
+        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
         let log = TestLog::default();
         let addresses = vec![at(&one), at(&two)];
-        let mut app = App::started(Options { dispatch: log.dispatch(), ..options(addresses) }).await;
+        let mut app = App::started(ClientOptions { dispatch: log.dispatch(), ..options(addresses) }).await;
         one.network.borrow().redirect_clients();
         soon("the second host", two.until(|host| host.clients() == 1)).await;
         soon("the end of the session", one.until(|host| host.clients() == 0)).await;
@@ -332,9 +332,10 @@ fn a_host_that_closes_sends_its_clients_away_before_it_ends() {
 fn a_client_leaves_a_host_without_a_leader_also_if_it_was_given_one_address() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, HostOptions::default()));
+        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
         one.quirk.set(Quirk::LacksLeader);
-        let address_of = |host: &Host| Peer { id: host.id, address: host.address.to_string(), ..Peer::default() };
+        let address_of =
+            |host: &Host| ListedPeer { id: host.id, address: host.address.to_string(), ..ListedPeer::default() };
         *cluster.peers.borrow_mut() = vec![address_of(&one), address_of(&two)];
         let mut options = options(vec![at(&one)]);
         options.dialling.silence_timeout = Duration::from_secs(1);
@@ -350,14 +351,14 @@ fn a_client_leaves_a_host_without_a_leader_also_if_it_was_given_one_address() {
 fn a_client_that_only_reads_leaves_a_host_whose_application_hangs() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, HostOptions::default()));
+        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
         one.quirk.set(Quirk::Hangs);
         let mut options = options(vec![at(&one), at(&two)]);
         options.dialling.silence_timeout = Duration::from_secs(1);
         let mut app = App::started(options).await;
         app.request(Request::Query {
             token: 2,
-            kind: Kind::Application,
+            kind: CommandKind::Application,
             is_stale: false,
             payload: vec![7],
             deadline_ns: None,
@@ -371,12 +372,12 @@ fn a_client_that_only_reads_leaves_a_host_whose_application_hangs() {
 fn what_an_expired_session_had_sent_is_unknown_and_the_rest_goes_on() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, HostOptions::default()));
+        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
         one.quirk.set(Quirk::Ignores);
         let mut app = App::started(options(vec![at(&one), at(&two)])).await;
         app.propose([1], None);
         app.request(Request::WatchClaim { token: 2, claim: 9, until: Until::Gone });
-        let acquire = Command::of(Kind::Coordination, b"\0");
+        let acquire = Command::of(CommandKind::Coordination, b"\0");
         app.spawned.port.inbox.propose(Proposal { token: 3, command: acquire, deadline_ns: None });
         soon("both proposals", one.until(|host| host.proposed.borrow().len() == 2)).await;
         cluster.living.borrow_mut().clear();
@@ -403,11 +404,11 @@ fn what_an_expired_session_had_sent_is_unknown_and_the_rest_goes_on() {
 fn questions_are_answered_and_asked_again_at_the_next_host() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, HostOptions::default()));
+        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
         let mut app = App::started(options(vec![at(&one), at(&two)])).await;
         let query = |token, payload: &[u8]| Request::Query {
             token,
-            kind: Kind::Object,
+            kind: CommandKind::Object,
             is_stale: true,
             payload: payload.to_vec(),
             deadline_ns: None,
@@ -444,7 +445,7 @@ fn questions_are_answered_and_asked_again_at_the_next_host() {
 fn a_command_that_no_node_takes_is_refused_here() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let host = Host::start(1, &cluster, HostOptions::default());
+        let host = Host::start(1, &cluster, NetworkOptions::default());
         let mut app = App::started(options(vec![at(&host)])).await;
         let command = Command::new(&vec![0; (1 << 20) + 1]);
         app.spawned.port.inbox.propose(Proposal { token: 1, command, deadline_ns: None });
@@ -460,12 +461,13 @@ fn a_question_that_is_too_long_ends_alone_and_the_longest_one_is_answered() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         // The limit of a node's driver.
-        let host = HostOptions { client_frame_bytes_max: (1 << 20) + REQUESTS_SPARE_BYTES, ..HostOptions::default() };
+        let host =
+            NetworkOptions { client_frame_bytes_max: (1 << 20) + REQUESTS_SPARE_BYTES, ..NetworkOptions::default() };
         let host = Host::start(1, &cluster, host);
         let mut app = App::started(options(vec![at(&host)])).await;
         let query = |token, bytes| {
             let payload = vec![b'?'; bytes];
-            Request::Query { token, kind: Kind::Object, is_stale: true, payload, deadline_ns: None }
+            Request::Query { token, kind: CommandKind::Object, is_stale: true, payload, deadline_ns: None }
         };
         let longest = request_bytes_max(1 << 20) - 64;
         app.propose([1], None);
@@ -485,10 +487,10 @@ fn a_question_that_is_too_long_ends_alone_and_the_longest_one_is_answered() {
 fn a_client_refused_by_all_stops_with_the_reason() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        let host = Host::start(1, &cluster, HostOptions::default());
+        let host = Host::start(1, &cluster, NetworkOptions::default());
         let right = options(vec![at(&host)]);
         let dialling = Dialling { cluster: "bank".into(), ..right.dialling.clone() };
-        for options in [Options { dialling, ..right.clone() }, Options { addresses: Vec::new(), ..right }] {
+        for options in [ClientOptions { dialling, ..right.clone() }, ClientOptions { addresses: Vec::new(), ..right }] {
             let mut app = App::new(options);
             let fatal = app.until("the end", |it| match it {
                 Completion::Stopped { fatal } => Some(fatal.clone()),
@@ -509,7 +511,7 @@ fn processes_of_the_same_machine_come_through_a_socket_file() {
         // Left by a process that has ended.
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         let cluster = Rc::new(Cluster::default());
-        let host = Host::start(1, &cluster, HostOptions::default());
+        let host = Host::start(1, &cluster, NetworkOptions::default());
         host.serve_at(&path);
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(matches!(ClientSocket::bind(&path), Err(SocketError::Taken(_))));

@@ -1,6 +1,6 @@
 //! Simulated faults, for tests of clusters whose nodes run in one process.
 //!
-//! All nodes of such a cluster share one [`Faults`]. Each node applies the faults to what it receives ([`Arrivals`]).
+//! All nodes of such a cluster share one [`InjectedFaults`]. Each node applies the faults to what it receives ([`Arrivals`]).
 //! So a partition behaves like a network that drops packets: connections stay open, and no node gets an error.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,21 +11,21 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::engine::NodeId;
-use crate::transport::Event;
+use crate::transport::NetworkEvent;
 
 /// The direction from one node to another.
 type Direction = (NodeId, NodeId);
 
 /// The present faults. The nodes of a cluster share them with the test.
 #[derive(Clone, Default)]
-pub struct Faults(Arc<Mutex<Table>>);
+pub struct InjectedFaults(Arc<Mutex<Table>>);
 
 #[derive(Default)]
 struct Table {
     cut: BTreeSet<Direction>,
     lossy: BTreeMap<Direction, f64>,
     slow: BTreeMap<Direction, Duration>,
-    /// For each node, how many calls of [`Faults::hang`] keep its application from running.
+    /// For each node, how many calls of [`InjectedFaults::hang`] keep its application from running.
     hung: BTreeMap<NodeId, usize>,
     crashing: BTreeSet<NodeId>,
     random: fastrand::Rng,
@@ -38,7 +38,7 @@ enum Delivery {
     Lost,
 }
 
-impl Faults {
+impl InjectedFaults {
     /// Creates a table without faults. `seed` determines which messages a lossy direction loses.
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(Table { random: fastrand::Rng::with_seed(seed), ..Table::default() })))
@@ -116,24 +116,24 @@ impl Faults {
 
 /// What one node has received, before the faults are applied.
 pub struct Arrivals {
-    faults: Faults,
+    faults: InjectedFaults,
     me: NodeId,
     /// For each peer, the delayed events in order, with the time at which each is due.
-    held: BTreeMap<NodeId, VecDeque<(Instant, Event)>>,
+    held: BTreeMap<NodeId, VecDeque<(Instant, NetworkEvent)>>,
 }
 
 impl Arrivals {
     /// Creates a queue without events, for the node `me`.
-    pub fn new(faults: Faults, me: NodeId) -> Self {
+    pub fn new(faults: InjectedFaults, me: NodeId) -> Self {
         Self { faults, me, held: BTreeMap::new() }
     }
 
     /// Removes from `occurred` what is lost or delayed, and adds what is due.
-    pub fn pass(&mut self, occurred: &mut Vec<Event>, now: Instant) {
+    pub fn pass(&mut self, occurred: &mut Vec<NetworkEvent>, now: Instant) {
         let mut delivered = Vec::with_capacity(occurred.len());
         for event in occurred.drain(..) {
             let Some(peer) = sender(&event) else {
-                if let Event::Down { peer, .. } = &event {
+                if let NetworkEvent::Down { peer, .. } = &event {
                     self.held.remove(peer);
                 }
                 delivered.push(event);
@@ -145,7 +145,7 @@ impl Arrivals {
             match (fate, &event) {
                 // Nodes rely on TCP to deliver this report, and do not always send it again. So it is delayed instead
                 // of dropped.
-                (Delivery::Lost, Event::Formation { .. }) => held.push_back((before.max(now + RESEND), event)),
+                (Delivery::Lost, NetworkEvent::Formation { .. }) => held.push_back((before.max(now + RESEND), event)),
                 (Delivery::Lost, _) => {}
                 (Delivery::Delayed(by), _) => held.push_back((before.max(now + by), event)),
                 (Delivery::Delivered, _) if held.is_empty() => delivered.push(event),
@@ -161,7 +161,7 @@ impl Arrivals {
         self.held.values().filter_map(|held| held.front()).map(|(due, _)| *due).min()
     }
 
-    fn release(&mut self, now: Instant, delivered: &mut Vec<Event>) {
+    fn release(&mut self, now: Instant, delivered: &mut Vec<NetworkEvent>) {
         for (peer, held) in &mut self.held {
             while let Some((due, event)) = held.pop_front() {
                 if due > now {
@@ -171,7 +171,7 @@ impl Arrivals {
                 // Random loss was decided on arrival. Only a cut is checked again here.
                 let is_cut = self.faults.is_cut((*peer, self.me));
                 match event {
-                    Event::Formation { .. } if is_cut => {
+                    NetworkEvent::Formation { .. } if is_cut => {
                         held.push_front((now + RESEND, event));
                         break;
                     }
@@ -187,25 +187,25 @@ impl Arrivals {
 const RESEND: Duration = Duration::from_millis(50);
 
 /// Returns the node that sent this event; `None` for events that this node has detected itself.
-fn sender(event: &Event) -> Option<NodeId> {
+fn sender(event: &NetworkEvent) -> Option<NodeId> {
     match event {
-        Event::Raft { from, .. }
-        | Event::Propose { from, .. }
-        | Event::Rejected { from, .. }
-        | Event::Dropped { from, .. }
-        | Event::Durable { from, .. }
-        | Event::Formation { from, .. }
-        | Event::SnapshotReceived { from, .. } => Some(*from),
-        Event::Up { .. }
-        | Event::Routed { .. }
-        | Event::Down { .. }
-        | Event::Ended { .. }
-        | Event::SnapshotSent { .. }
-        | Event::Asked { .. }
-        | Event::ToolLeft { .. }
-        | Event::Client { .. }
-        | Event::ClientLeft { .. }
-        | Event::Refused { .. } => None,
+        NetworkEvent::Raft { from, .. }
+        | NetworkEvent::Propose { from, .. }
+        | NetworkEvent::Rejected { from, .. }
+        | NetworkEvent::Dropped { from, .. }
+        | NetworkEvent::Durable { from, .. }
+        | NetworkEvent::Formation { from, .. }
+        | NetworkEvent::SnapshotReceived { from, .. } => Some(*from),
+        NetworkEvent::Up { .. }
+        | NetworkEvent::Routed { .. }
+        | NetworkEvent::Down { .. }
+        | NetworkEvent::Ended { .. }
+        | NetworkEvent::SnapshotSent { .. }
+        | NetworkEvent::Asked { .. }
+        | NetworkEvent::ToolLeft { .. }
+        | NetworkEvent::Client { .. }
+        | NetworkEvent::ClientLeft { .. }
+        | NetworkEvent::Refused { .. } => None,
     }
 }
 
@@ -217,27 +217,27 @@ mod tests {
 
     const NOTHING: [NodeId; 0] = [];
 
-    fn message(from: NodeId) -> Event {
-        Event::Propose { from, group: 1, commands: Vec::new() }
+    fn message(from: NodeId) -> NetworkEvent {
+        NetworkEvent::Propose { from, group: 1, commands: Vec::new() }
     }
 
-    fn report(from: NodeId) -> Event {
-        Event::Formation { from, body: Vec::new() }
+    fn report(from: NodeId) -> NetworkEvent {
+        NetworkEvent::Formation { from, body: Vec::new() }
     }
 
     /// Returns a snapshot of one chunk.
-    fn snapshot(from: NodeId) -> Event {
+    fn snapshot(from: NodeId) -> NetworkEvent {
         let head = Head { group: 1, index: 70, term: 3, form: Form::Bytes, meta: Vec::new() };
         let mut writer = storage::memory::open().snapshots.create(&head).unwrap();
         writer.write_chunk(b"state").unwrap();
-        Event::SnapshotReceived { from, group: 1, message: Box::default(), file: writer.finish().unwrap() }
+        NetworkEvent::SnapshotReceived { from, group: 1, message: Box::default(), file: writer.finish().unwrap() }
     }
 
-    fn senders(events: &[Event]) -> Vec<NodeId> {
+    fn senders(events: &[NetworkEvent]) -> Vec<NodeId> {
         events.iter().filter_map(sender).collect()
     }
 
-    fn passed(arrivals: &mut Arrivals, events: Vec<Event>, now: Instant) -> Vec<NodeId> {
+    fn passed(arrivals: &mut Arrivals, events: Vec<NetworkEvent>, now: Instant) -> Vec<NodeId> {
         let mut events = events;
         arrivals.pass(&mut events, now);
         senders(&events)
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_cut_way_loses_what_is_sent_on_it_in_one_direction() {
-        let (faults, now) = (Faults::default(), Instant::now());
+        let (faults, now) = (InjectedFaults::default(), Instant::now());
         let (mut one, mut two) = (Arrivals::new(faults.clone(), 1), Arrivals::new(faults.clone(), 2));
         faults.cut(2, 1, true);
         assert_eq!(passed(&mut one, vec![message(2), message(3)], now), [3]);
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_cut_way_lets_no_snapshot_pass() {
-        let (faults, now) = (Faults::default(), Instant::now());
+        let (faults, now) = (InjectedFaults::default(), Instant::now());
         let mut arrivals = Arrivals::new(faults.clone(), 1);
         faults.cut(2, 1, true);
         assert_eq!(passed(&mut arrivals, vec![snapshot(2), snapshot(3)], now), [3]);
@@ -264,14 +264,14 @@ mod tests {
         assert_eq!(passed(&mut arrivals, vec![snapshot(2)], now), [2]);
         // Events that this node has detected itself are not affected.
         faults.cut(2, 1, true);
-        let mut events = vec![Event::SnapshotSent { to: 2, group: 1, index: 70, outcome: Ok(()) }];
+        let mut events = vec![NetworkEvent::SnapshotSent { to: 2, group: 1, index: 70, outcome: Ok(()) }];
         arrivals.pass(&mut events, now);
         assert_eq!(events.len(), 1);
     }
 
     #[test]
     fn what_is_delayed_keeps_its_order_and_is_gone_with_its_connection() {
-        let (faults, now, by) = (Faults::default(), Instant::now(), Duration::from_millis(100));
+        let (faults, now, by) = (InjectedFaults::default(), Instant::now(), Duration::from_millis(100));
         let mut arrivals = Arrivals::new(faults.clone(), 1);
         faults.delay(2, 1, by);
         assert_eq!(passed(&mut arrivals, vec![message(2)], now), NOTHING);
@@ -281,14 +281,14 @@ mod tests {
         assert_eq!(arrivals.next(), Some(now + by));
         assert_eq!(passed(&mut arrivals, vec![], now + by), [2, 2]);
         faults.delay(2, 1, by);
-        let down = Event::Down { peer: 2, reason: String::new(), clean: false };
+        let down = NetworkEvent::Down { peer: 2, reason: String::new(), clean: false };
         assert_eq!(passed(&mut arrivals, vec![message(2), down], now), NOTHING);
         assert_eq!(arrivals.next(), None);
     }
 
     #[test]
     fn a_report_on_the_formation_arrives_when_the_way_is_whole_again() {
-        let (faults, now) = (Faults::default(), Instant::now());
+        let (faults, now) = (InjectedFaults::default(), Instant::now());
         let mut arrivals = Arrivals::new(faults.clone(), 1);
         faults.cut(2, 1, true);
         assert_eq!(passed(&mut arrivals, vec![report(2)], now), NOTHING);
@@ -301,7 +301,7 @@ mod tests {
     #[test]
     fn a_seed_decides_what_a_lossy_way_loses() {
         let arrived = |seed| {
-            let faults = Faults::new(seed);
+            let faults = InjectedFaults::new(seed);
             faults.drop(2, 1, 0.5);
             let mut arrivals = Arrivals::new(faults, 1);
             (0..100).map(|_| passed(&mut arrivals, vec![message(2)], Instant::now()).len()).collect::<Vec<_>>()
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn a_delay_costs_no_more_messages() {
-        let (faults, now, by) = (Faults::new(7), Instant::now(), Duration::from_millis(100));
+        let (faults, now, by) = (InjectedFaults::new(7), Instant::now(), Duration::from_millis(100));
         faults.drop(2, 1, 0.5);
         faults.delay(2, 1, by);
         let mut arrivals = Arrivals::new(faults, 1);

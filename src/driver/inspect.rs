@@ -13,13 +13,13 @@ use std::sync::Arc;
 use raft::eraftpb::{Entry, EntryType};
 
 pub use self::groups::GroupName;
-use self::groups::Snapshots;
+use self::groups::SnapshotsByGroup;
 pub use self::report::{EntryCounts, GroupReport, GuardReport, LogReport, Report};
 use super::start::StartError;
-use crate::engine::command::{self, Kind};
-use crate::engine::formation::{Identities, Stage};
+use crate::engine::command::{self, CommandKind};
+use crate::engine::formation::{FormationStage, Identities};
 use crate::engine::snapshot::Meta;
-use crate::engine::{Engine, Fault, GroupId, Now, Opening, Replicated, Settings, SnapshotPolicy, FIRST_GROUP};
+use crate::engine::{Engine, EngineSettings, Fault, GroupId, Now, Opening, Replicated, SnapshotPolicy, FIRST_GROUP};
 use crate::holders::Holders;
 use crate::node::identity::{self, NodeRecord};
 use crate::storage::disk::{self, LogContents};
@@ -177,7 +177,7 @@ impl Report {
             // A group has a log only after the entry that created it was committed, which may not be noted yet (rule G1).
             let created = log.groups.keys().next_back().copied().filter(|group| *group <= state.last_index);
             state.hard_state.commit = state.hard_state.commit.max(created.unwrap_or(0));
-            if let Some(record @ NodeRecord { stage: Stage::Formed(founders), .. }) = &self.node {
+            if let Some(record @ NodeRecord { stage: FormationStage::Formed(founders), .. }) = &self.node {
                 let opening = Opening { group: FIRST_GROUP, state, snapshot, durable: None, is_fresh: false };
                 match go_on(record, founders, opening, log.reader.clone()) {
                     Ok(replicated) => self.replicated = Some(replicated),
@@ -208,7 +208,7 @@ impl Report {
     }
 
     /// Checks the snapshots of all groups, and returns those that the log names.
-    fn read_snapshots(&mut self, dir: &Path, log: &LogContents) -> Result<Snapshots, StorageError> {
+    fn read_snapshots(&mut self, dir: &Path, log: &LogContents) -> Result<SnapshotsByGroup, StorageError> {
         let named = log.groups.values().filter_map(|state| {
             snapshot::snapshot_name(state).unwrap_or_else(|error| {
                 self.damage.push(error.to_string());
@@ -219,7 +219,7 @@ impl Report {
         let viewed = snapshot::view(dir, &names)?;
         self.snapshots = viewed.files;
         self.damage.extend(viewed.damage.iter().map(ToString::to_string));
-        let mut snapshots = Snapshots::new();
+        let mut snapshots = SnapshotsByGroup::new();
         for (name, head) in viewed.named {
             match Meta::decode(&head.meta) {
                 Ok(meta) => drop(snapshots.insert(name.group, (name, meta))),
@@ -239,7 +239,7 @@ pub(crate) fn go_on(
     opening: Opening,
     reader: Arc<dyn LogReader>,
 ) -> Result<Replicated, String> {
-    let settings = Settings {
+    let settings = EngineSettings {
         id: record.id,
         // The number of the next start, as the node would use it: the log must not contain commands of that start yet.
         boot: record.boot.saturating_add(1),
@@ -297,9 +297,11 @@ impl EntryCounts {
             Some(EntryType::EntryNormal) if entry.data.is_empty() => &mut self.no_op,
             Some(EntryType::EntryNormal) => match command::decode(&entry.data) {
                 Ok(header) => match header.kind {
-                    Kind::Application | Kind::Keyed | Kind::Object => &mut self.application,
-                    Kind::Membership => &mut self.membership,
-                    Kind::Coordination | Kind::Note | Kind::Client | Kind::Group => &mut self.coordination,
+                    CommandKind::Application | CommandKind::Keyed | CommandKind::Object => &mut self.application,
+                    CommandKind::Membership => &mut self.membership,
+                    CommandKind::Coordination | CommandKind::Note | CommandKind::Client | CommandKind::Group => {
+                        &mut self.coordination
+                    }
                 },
                 Err(_) => &mut self.unknown,
             },

@@ -35,7 +35,7 @@ pub fn read_node_record(bytes: &[u8]) {
     );
 }
 
-pub use options::{Listen, Options};
+pub use options::{Listen, NodeOptions};
 
 use crate::clock;
 use crate::port::thread::{self, SpawnError, Spawned, Start};
@@ -46,7 +46,7 @@ use crate::port::{self, capture, Status, Wake};
 ///
 /// # Errors
 /// The operating system cannot create the thread.
-pub fn spawn(options: Options, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
+pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
     let start = Start {
         what: "node",
         name: format!("aioraft-{}", options.id),

@@ -25,8 +25,8 @@ use self::status::Reported;
 use super::capture::{self, Captures};
 use super::clock;
 use super::faults::Arrivals;
-use super::options::Options;
-use super::persister::{End, Persister};
+use super::options::NodeOptions;
+use super::persister::{Persister, PersisterEnd};
 use super::port::{Completion, Ended, Fatal, InboxBatch, Port, Request};
 use super::start::{self, Listening, Resumed, StartError, Started};
 use crate::engine::formation::Identity;
@@ -35,14 +35,14 @@ use crate::ids::LED_GROUPS;
 use crate::node::gate::Gate;
 use crate::node::identity::NodeRecord;
 use crate::node::output::ToClient;
-use crate::node::{Moment, Node, Output, Packet, Replica, Routes, Settings, APPLY_BYTES};
-use crate::port::results::Outcome;
+use crate::node::{Moment, Node, NodeSettings, Output, Packet, Replica, Routes, APPLY_BYTES};
+use crate::port::results::CommandOutcome;
 use crate::port::thread::WakeLoop;
 use crate::storage::disk::LOG_BYTES;
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
 use crate::transport::client::messages::Reply;
-use crate::transport::{self, Event, Events, LogLimiter, Network, Refusal, RefusalCode};
+use crate::transport::{self, Events, LogLimiter, Network, NetworkEvent, Refusal, RefusalCode};
 
 /// How long to wait until the network has written its last messages.
 const NETWORK_STOP: Duration = Duration::from_millis(500);
@@ -86,7 +86,7 @@ impl From<Stop> for Fatal {
 }
 
 /// Runs one node from its start to its end, on the caller's thread. Returns why it stopped; `None` if it was closed.
-pub async fn run(mut options: Options, port: Port, wake: Arc<Notify>) -> Option<Fatal> {
+pub async fn run(mut options: NodeOptions, port: Port, wake: Arc<Notify>) -> Option<Fatal> {
     let started = start::start(&mut options);
     let id = options.id;
     let fatal = match started.and_then(|started| Driver::new(options, started, port, wake)) {
@@ -131,7 +131,7 @@ impl Routes for Network {
 
 struct Driver {
     id: NodeId,
-    options: Options,
+    options: NodeOptions,
     node: Node,
     /// The moment from which the node's time is measured.
     begun: Instant,
@@ -162,11 +162,11 @@ struct Incoming {
     /// Received events, if a test simulates faults.
     arrivals: Option<Arrivals>,
     /// Kept from round to round, to reuse the memory.
-    occurred: Vec<Event>,
+    occurred: Vec<NetworkEvent>,
 }
 
 impl Driver {
-    fn new(options: Options, started: Started, port: Port, wake: Arc<Notify>) -> Result<Self, StartError> {
+    fn new(options: NodeOptions, started: Started, port: Port, wake: Arc<Notify>) -> Result<Self, StartError> {
         let Started {
             resumed: Resumed { engine, groups, writer, snapshots, members },
             listener,
@@ -179,7 +179,7 @@ impl Driver {
         let persister = Persister::start(writer, wake.clone(), name, options.dispatch.clone()).map_err(cannot)?;
         let events = Events::new(wake.clone());
         let gate = Rc::new(Gate::new(members.clone(), wake.clone(), options.tuning.admin_from));
-        let network_options = transport::Options { tls: tls.map(Rc::new), ..options.tuning.network() };
+        let network_options = transport::NetworkOptions { tls: tls.map(Rc::new), ..options.tuning.network() };
         let mut network =
             Network::start(listener, options.id, gate.clone(), network_options, events.clone(), snapshots.clone())
                 .map_err(cannot)?;
@@ -203,7 +203,7 @@ impl Driver {
         let mut driver = Self {
             id: options.id,
             node: Node::new(
-                Settings { is_new_process, ..options.for_node() },
+                NodeSettings { is_new_process, ..options.for_node() },
                 Replica::new(engine, port.results.clone(), APPLY_BYTES),
                 groups,
                 members,
@@ -399,7 +399,7 @@ impl Driver {
                 return port.results.get(*client, *number, |found| {
                     let answer = match found {
                         // An empty outcome means that the application could not encode the result.
-                        Some(Outcome { index, outcome, .. }) if !outcome.is_empty() => {
+                        Some(CommandOutcome { index, outcome, .. }) if !outcome.is_empty() => {
                             Reply::Outcome { number: *number, index: *index, outcome }
                         }
                         _ => Reply::WithoutResult { number: *number, index: *applied_by },
@@ -520,7 +520,7 @@ impl Driver {
     }
 
     fn take_captures(&mut self) {
-        for capture::Outcome { group, index, result } in self.data.captures.take_outcomes() {
+        for capture::CaptureOutcome { group, index, result } in self.data.captures.take_outcomes() {
             self.node.handle_captured(group, index, result.map(|file| *file.name()));
         }
     }
@@ -553,10 +553,10 @@ impl Driver {
         self.incoming.occurred = occurred;
     }
 
-    fn take_event(&mut self, event: Event) {
+    fn take_event(&mut self, event: NetworkEvent) {
         match event {
-            Event::Asked { connection, request } => self.take_request(connection, request),
-            Event::ToolLeft { connection } => self.admin_calls.forget(connection),
+            NetworkEvent::Asked { connection, request } => self.take_request(connection, request),
+            NetworkEvent::ToolLeft { connection } => self.admin_calls.forget(connection),
             event => self.node.handle(event, &self.network),
         }
     }
@@ -615,7 +615,7 @@ impl Driver {
             let _ = self.carry_out();
             self.data.write();
         }
-        self.data.persister.stop(if clean { End::Clean } else { End::Abandoned });
+        self.data.persister.stop(if clean { PersisterEnd::Clean } else { PersisterEnd::Abandoned });
         // Another node can open the data directory once the threads have ended. If the disk hangs, this node waits only
         // until the deadline: the persist thread ends after its fsync, and no call depends on it.
         let deadline = Instant::now() + if clean { Duration::from_secs(2) } else { NETWORK_STOP };

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::faults::Faults;
+use super::faults::InjectedFaults;
 use crate::engine::formation::Identity;
 use crate::engine::membership::Metadata;
 use crate::engine::NodeId;
-use crate::node::{Settings, Tuning, LOAD_WARM_UP, SESSION_TTL_MIN};
+use crate::node::{NodeSettings, Tuning, LOAD_WARM_UP, SESSION_TTL_MIN};
 
 /// The options of one node.
-pub struct Options {
+pub struct NodeOptions {
     /// This node's id.
     pub id: NodeId,
     /// The ids and addresses (`host:port`) of all members when the cluster is formed.
@@ -43,7 +43,7 @@ pub struct Options {
     /// Set for a node that joins by name; `None` if an operator adds and promotes it.
     pub joins: Option<Joins>,
     /// Simulated faults, for tests.
-    pub faults: Option<Faults>,
+    pub faults: Option<InjectedFaults>,
 }
 
 /// How a node joins by itself.
@@ -65,10 +65,10 @@ pub enum Listen {
     Own(std::net::TcpListener),
 }
 
-impl Options {
+impl NodeOptions {
     /// Returns the options on which the node's decisions depend.
-    pub fn for_node(&self) -> Settings {
-        Settings {
+    pub fn for_node(&self) -> NodeSettings {
+        NodeSettings {
             id: self.id,
             cluster: self.cluster.clone(),
             listed: self.members.clone(),

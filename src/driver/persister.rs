@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use crate::measures::Histogram;
 use crate::mutants::{self, Mutant};
 use crate::node::{Durable, Task};
-use crate::storage::{Figures, GroupWrite, LogWriter, StorageError, WriteBatch};
+use crate::storage::{GroupWrite, LogFigures, LogWriter, StorageError, WriteBatch};
 
 /// What has become durable since the last report.
 #[derive(Default)]
@@ -21,28 +21,28 @@ pub struct Persisted {
     /// The error with which the log failed. After it, nothing is reported as durable any more.
     pub failure: Option<StorageError>,
     /// Figures of the log after the last write.
-    pub figures: Figures,
+    pub figures: LogFigures,
     /// The durations of all fsyncs since the start.
     pub fsyncs: Histogram,
 }
 
 #[derive(Default)]
-struct Queue {
+struct TaskQueue {
     tasks: Vec<Task>,
-    stop: Option<End>,
+    stop: Option<PersisterEnd>,
 }
 
 /// How the thread ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum PersisterEnd {
     /// It writes what is queued, and closes the log properly.
     Clean,
     /// It writes nothing more, and leaves the files as they are.
     Abandoned,
 }
 
-struct Shared {
-    queue: Mutex<Queue>,
+struct PersisterState {
+    queue: Mutex<TaskQueue>,
     work: Condvar,
     report: Mutex<Persisted>,
     /// When the present write or maintenance of the log has begun.
@@ -52,7 +52,7 @@ struct Shared {
 
 /// The driver's handle on the persist thread.
 pub struct Persister {
-    shared: Arc<Shared>,
+    shared: Arc<PersisterState>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -64,7 +64,7 @@ impl Persister {
         name: String,
         dispatch: tracing::Dispatch,
     ) -> std::io::Result<Self> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(PersisterState {
             queue: Mutex::default(),
             work: Condvar::new(),
             report: Mutex::new(Persisted { figures: writer.figures(), ..Default::default() }),
@@ -101,7 +101,7 @@ impl Persister {
     }
 
     /// Asks the thread to end in the way of `end`.
-    pub fn stop(&mut self, end: End) {
+    pub fn stop(&mut self, end: PersisterEnd) {
         self.shared.queue.lock().stop.get_or_insert(end);
         self.shared.work.notify_one();
     }
@@ -114,15 +114,15 @@ impl Persister {
 
 impl Drop for Persister {
     fn drop(&mut self) {
-        self.stop(End::Clean);
+        self.stop(PersisterEnd::Clean);
     }
 }
 
-fn run(mut writer: Box<dyn LogWriter>, shared: &Shared) {
+fn run(mut writer: Box<dyn LogWriter>, shared: &PersisterState) {
     let mut pause = Some(Duration::ZERO);
     loop {
         let (tasks, stop) = next_tasks(shared, pause);
-        if stop == Some(End::Abandoned) {
+        if stop == Some(PersisterEnd::Abandoned) {
             writer.abandon();
             shared.driver.notify_one();
             return;
@@ -151,7 +151,7 @@ fn run(mut writer: Box<dyn LogWriter>, shared: &Shared) {
 }
 
 /// Reports at once that the disk is almost full, also if nothing is being written.
-fn report_shortage(writer: &dyn LogWriter, shared: &Shared) {
+fn report_shortage(writer: &dyn LogWriter, shared: &PersisterState) {
     let (figures, mut report) = (writer.figures(), shared.report.lock());
     if figures.shortages > report.figures.shortages {
         report.figures = figures;
@@ -161,7 +161,7 @@ fn report_shortage(writer: &dyn LogWriter, shared: &Shared) {
 }
 
 /// Waits for tasks, a stop, or the log's next maintenance.
-fn next_tasks(shared: &Shared, pause: Option<Duration>) -> (Vec<Task>, Option<End>) {
+fn next_tasks(shared: &PersisterState, pause: Option<Duration>) -> (Vec<Task>, Option<PersisterEnd>) {
     let mut queue = shared.queue.lock();
     if queue.tasks.is_empty() && queue.stop.is_none() {
         match pause {
@@ -210,7 +210,7 @@ pub fn gather(mut tasks: Vec<Task>) -> Gathered {
     gathered
 }
 
-fn write(writer: &mut dyn LogWriter, tasks: Vec<Task>, shared: &Shared) -> Result<(), StorageError> {
+fn write(writer: &mut dyn LogWriter, tasks: Vec<Task>, shared: &PersisterState) -> Result<(), StorageError> {
     let Gathered { batch, durable } = gather(tasks);
     writer.write(batch)?;
     let mut report = shared.report.lock();
@@ -252,8 +252,8 @@ mod tests {
 
         fn abandon(self: Box<Self>) {}
 
-        fn figures(&self) -> Figures {
-            Figures::default()
+        fn figures(&self) -> LogFigures {
+            LogFigures::default()
         }
     }
 
@@ -374,7 +374,7 @@ mod tests {
         rig.outcomes.send(Ok(())).unwrap();
         rig.outcomes.send(Ok(())).unwrap();
         rig.write([ready(1, true)]);
-        rig.persister.stop(End::Clean);
+        rig.persister.stop(PersisterEnd::Clean);
         rig.stopped();
         assert_eq!(numbers(&rig.persister.take_report()).0, Some(1));
     }
@@ -385,7 +385,7 @@ mod tests {
         rig.write([ready(1, true)]);
         rig.asked();
         rig.write([ready(2, true)]);
-        rig.persister.stop(End::Abandoned);
+        rig.persister.stop(PersisterEnd::Abandoned);
         rig.outcomes.send(Ok(())).unwrap();
         rig.stopped();
         assert!(rig.asked.try_recv().is_err());

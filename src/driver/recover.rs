@@ -17,8 +17,8 @@ use super::clock;
 use super::inspect::go_on;
 use super::restore::LOST_AND_FOUND;
 use super::start::{open_snapshot, StartError};
-use crate::engine::command::{self, Command, Kind};
-use crate::engine::formation::{Identities, Stage};
+use crate::engine::command::{self, Command, CommandKind};
+use crate::engine::formation::{FormationStage, Identities};
 use crate::engine::membership::{encode_changes, Change, Member};
 use crate::engine::{GroupId, NodeId, Opening, Persist, Replicated, FIRST_GROUP};
 use crate::mutants::{self, Mutant};
@@ -128,7 +128,7 @@ pub(crate) fn go_through(dir: &Path, opened: &Opened) -> Result<Whole, RecoverEr
     let stored = opened.node_records.get(identity::KEY).ok_or_else(unformed)?;
     let dir_text = || dir.display().to_string();
     let record = NodeRecord::read(stored).map_err(|source| StartError::Record { dir: dir_text(), source })?;
-    let Stage::Formed(founders) = &record.stage else { return Err(unformed()) };
+    let FormationStage::Formed(founders) = &record.stage else { return Err(unformed()) };
     let state = opened.groups.get(&FIRST_GROUP).cloned().ok_or_else(|| StartError::NoLog(dir_text()))?;
     let (state, replicated) = apply_all(&record, opened, FIRST_GROUP, founders, state)?;
     Ok(Whole { record, state, replicated })
@@ -255,7 +255,7 @@ fn entries(
 
 /// The command for these changes, from this node, start and sequence number.
 fn command_of(changes: &[Change], from: (NodeId, u64, u64), replicated: &Replicated, wall_ns: u64) -> Command {
-    let mut command = Command::of(Kind::Membership, &encode_changes(changes, false));
+    let mut command = Command::of(CommandKind::Membership, &encode_changes(changes, false));
     command.set_origin(from.0, from.1, from.2);
     command.set_floor(1);
     command.set_time(replicated.timestamp_ns, wall_ns);
@@ -382,7 +382,7 @@ mod tests {
             nonce: 1,
             earlier: Vec::new(),
             found_batches: Vec::new(),
-            stage: Stage::Formed(founders.into()),
+            stage: FormationStage::Formed(founders.into()),
             peers: BTreeMap::new(),
             reached: BTreeMap::new(),
         };
@@ -395,7 +395,7 @@ mod tests {
 
     #[test]
     fn a_node_that_leaves_with_a_change_that_is_half_done_is_refused_and_not_passed_over() {
-        let (cluster, identity, stage) = ("shop".to_owned(), 30, Stage::Formed([(3, 30)].into()));
+        let (cluster, identity, stage) = ("shop".to_owned(), 30, FormationStage::Formed([(3, 30)].into()));
         let record = |id| NodeRecord {
             id,
             cluster: cluster.clone(),

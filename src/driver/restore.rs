@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use self::anew::Renewal;
 use super::clock;
-use crate::engine::formation::Stage;
+use crate::engine::formation::FormationStage;
 use crate::engine::snapshot::MetaError;
 use crate::engine::{NodeId, FIRST_GROUP};
 use crate::node::identity::{NodeRecord, RecordError, StartNonces};
@@ -182,7 +182,7 @@ fn write(
     let record = NodeRecord::boot(None, founder.id, &founder.cluster, drawn, 0);
     // Only a stored record can be invalid, and this one is new.
     let record = record.map_err(|source: RecordError| StorageError::damaged(dir, source.to_string()))?;
-    let record = NodeRecord { stage: Stage::Formed([(founder.id, drawn.identity)].into()), ..record };
+    let record = NodeRecord { stage: FormationStage::Formed([(founder.id, drawn.identity)].into()), ..record };
     // Until this write, a node would treat the directory as empty.
     opened.writer.write(WriteBatch { groups, node_records: vec![record.as_stored()], sync: true })?;
     let index = backup.first.head().index;

@@ -6,14 +6,14 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::options::{Listen, Options};
-use crate::engine::formation::Stage;
+use super::options::{Listen, NodeOptions};
+use crate::engine::formation::FormationStage;
 use crate::engine::snapshot::{Meta, MetaError};
-use crate::engine::{Engine, Fault, NodeId, Opening, Persist, Settings, SnapshotPolicy, FIRST_GROUP};
+use crate::engine::{Engine, EngineSettings, Fault, NodeId, Opening, Persist, SnapshotPolicy, FIRST_GROUP};
 use crate::holders::WORKERS;
 use crate::inherited;
 use crate::node::gate::Members;
-use crate::node::groups::{GroupStore, Groups, StoredGroup};
+use crate::node::groups::{GroupReplicas, GroupStore, StoredGroup};
 use crate::node::identity::{self, NodeRecord, RecordError, StartNonces};
 use crate::storage::snapshot::{self, SnapshotName, SnapshotStore};
 use crate::storage::{self, GroupState, LogWriter, Opened, StorageError, WriteBatch};
@@ -119,7 +119,7 @@ pub struct Started {
 
 /// Reads the certificates, opens the data directory, makes the next boot number durable, then binds the address (rule
 /// S2).
-pub fn start(options: &mut Options) -> Result<Started, StartError> {
+pub fn start(options: &mut NodeOptions) -> Result<Started, StartError> {
     let tls = options.tuning.tls.clone().map(Tls::new).transpose()?;
     let opened = match &options.data_dir {
         Some(dir) => {
@@ -143,7 +143,7 @@ pub struct Resumed {
     /// The first group's engine, which continues from the log.
     pub engine: Engine,
     /// All other groups.
-    pub groups: Groups,
+    pub groups: GroupReplicas,
     /// The log, for the persist thread.
     pub writer: Box<dyn LogWriter>,
     /// The snapshots' files.
@@ -153,7 +153,7 @@ pub struct Resumed {
 }
 
 /// Continues from an open log. The next boot number is durable when this returns (rule S2).
-pub fn resume(options: &Options, opened: Opened, drawn: &StartNonces) -> Result<Resumed, StartError> {
+pub fn resume(options: &NodeOptions, opened: Opened, drawn: &StartNonces) -> Result<Resumed, StartError> {
     let Opened { mut writer, reader, mut groups, node_records, snapshots } = opened;
     let stored = node_records.get(identity::KEY).map(Vec::as_slice);
     // A node that joins a cluster starts with a new record if its directory belongs to no cluster yet. It may have been
@@ -196,13 +196,13 @@ pub fn resume(options: &Options, opened: Opened, drawn: &StartNonces) -> Result<
     let hard_state = &state.hard_state;
     let held = DurableState { term: hard_state.term, vote: hard_state.vote, last_index: state.last_index };
     // If the cluster is formed during this start, it elects its first leader at once.
-    let is_fresh = !matches!(record.stage, Stage::Formed(_));
+    let is_fresh = !matches!(record.stage, FormationStage::Formed(_));
     let settings = settings(options, &record, drawn);
     let opening = Opening { group: FIRST_GROUP, state, snapshot, durable: options.durable_applied, is_fresh };
     let engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
     // raft-rs would say the same for each of thousands of groups, such as that a majority is out of reach.
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let groups = Groups::new(GroupStore { settings, reader, logger, stored });
+    let groups = GroupReplicas::new(GroupStore { settings, reader, logger, stored });
     let advertise = options.advertise.clone().or_else(|| options.members.get(&options.id).cloned());
     let mut members = Members::new(record, held, advertise.unwrap_or_default(), options.members.clone());
     members.max_entry_bytes = options.tuning.max_entry_bytes;
@@ -215,8 +215,8 @@ pub fn resume(options: &Options, opened: Opened, drawn: &StartNonces) -> Result<
 
 /// Checks the configured members. They only matter until the cluster is formed; then the log contains the members. A
 /// list that a node has stored while the cluster formed is final.
-fn check_members(options: &Options, stage: &Stage) -> Result<(), StartError> {
-    let Stage::Prepared(identities) = stage else { return Ok(()) };
+fn check_members(options: &NodeOptions, stage: &FormationStage) -> Result<(), StartError> {
+    let FormationStage::Prepared(identities) = stage else { return Ok(()) };
     if identities.keys().eq(options.members.keys()) {
         return Ok(());
     }
@@ -236,15 +236,17 @@ pub(super) fn open_snapshot(
     Ok(Some((name, meta)))
 }
 
-fn settings(options: &Options, record: &NodeRecord, drawn: &StartNonces) -> Settings {
+fn settings(options: &NodeOptions, record: &NodeRecord, drawn: &StartNonces) -> EngineSettings {
     let tuning = &options.tuning;
-    Settings {
+    EngineSettings {
         id: options.id,
         boot: record.boot,
         nonce: record.nonce,
         voters: match &record.stage {
-            Stage::Formed(founders) => founders.keys().copied().collect(),
-            Stage::Unformed | Stage::Prepared(_) => options.members.keys().copied().collect::<Vec<NodeId>>(),
+            FormationStage::Formed(founders) => founders.keys().copied().collect(),
+            FormationStage::Unformed | FormationStage::Prepared(_) => {
+                options.members.keys().copied().collect::<Vec<NodeId>>()
+            }
         },
         identities: record.stage.identities().cloned().unwrap_or_default(),
         election_ticks: tuning.election_ticks(),
@@ -267,7 +269,7 @@ fn settings(options: &Options, record: &NodeRecord, drawn: &StartNonces) -> Sett
     }
 }
 
-fn listen(options: &mut Options) -> Result<(TcpListener, Option<Listening>), StartError> {
+fn listen(options: &mut NodeOptions) -> Result<(TcpListener, Option<Listening>), StartError> {
     let failed = |address: &str| {
         let address = address.to_owned();
         move |source| StartError::Listen { address, source }

@@ -19,8 +19,8 @@ use crate::engine::membership::{Change, Member, Metadata};
 use crate::node::tuning::tests::short as tuning;
 use crate::node::Tuning;
 use crate::test_log::TestLog;
-use crate::transport::admin::client::Call;
-use crate::transport::admin::messages::{Answer, Ask, Join, Joined};
+use crate::transport::admin::client::ToolCall;
+use crate::transport::admin::messages::{AdminAsk, Answer, Join, Joined};
 
 mod addresses;
 mod admin;
@@ -57,7 +57,7 @@ struct Host {
 }
 
 impl Host {
-    fn start(options: Options) -> Self {
+    fn start(options: NodeOptions) -> Self {
         Self::beside(|application| spawn(options, application).unwrap())
     }
 
@@ -185,8 +185,13 @@ fn sockets(nodes: u64) -> (Vec<TcpListener>, BTreeMap<u64, String>) {
     (sockets, members)
 }
 
-pub(super) fn options(id: u64, members: &BTreeMap<u64, String>, listen: Listen, data_dir: Option<&Path>) -> Options {
-    Options {
+pub(super) fn options(
+    id: u64,
+    members: &BTreeMap<u64, String>,
+    listen: Listen,
+    data_dir: Option<&Path>,
+) -> NodeOptions {
+    NodeOptions {
         id,
         members: members.clone(),
         cluster: "test".into(),
@@ -326,7 +331,7 @@ fn a_call_ends_at_its_deadline_and_at_close() {
 #[test]
 fn a_failed_start_is_explained_in_a_sentence() {
     let (sockets, members) = sockets(1);
-    let refused = |options: Options| {
+    let refused = |options: NodeOptions| {
         let mut host = Host::start(options);
         host.until("stopped", |host| host.stopped.is_some());
         host.stopped.unwrap().unwrap().message
@@ -343,7 +348,7 @@ fn a_failed_start_is_explained_in_a_sentence() {
     let message = refused(options(1, &members, listen(), Some(dir.path())));
     assert!(message.contains(&dir.path().join("1").display().to_string()), "{message}");
     first.close();
-    let foreign = Options { cluster: "other".into(), ..options(1, &members, listen(), Some(dir.path())) };
+    let foreign = NodeOptions { cluster: "other".into(), ..options(1, &members, listen(), Some(dir.path())) };
     let message = refused(foreign);
     assert!(message.contains("cluster \"test\""), "{message}");
 }
@@ -416,7 +421,7 @@ fn a_new_node_waits_to_be_added_is_promoted_and_takes_the_place_of_another() {
 
 /// Asks all nodes in `members` for a place in the cluster, until one provides it.
 fn join(members: &BTreeMap<u64, String>, name: &str, identity: u128, address: &str) -> Joined {
-    let ask = Ask::Join(Join {
+    let ask = AdminAsk::Join(Join {
         name: name.into(),
         identity: identity.to_be_bytes().to_vec(),
         address: address.into(),
@@ -426,7 +431,7 @@ fn join(members: &BTreeMap<u64, String>, name: &str, identity: u128, address: &s
     while Instant::now() < deadline {
         for address in members.values() {
             let (address, cluster, ask) = (address.clone(), "test".to_owned(), ask.clone());
-            let call = Call { address, cluster, ask, timeout: Duration::from_secs(5), tls: None };
+            let call = ToolCall { address, cluster, ask, timeout: Duration::from_secs(5), tls: None };
             if let Ok(Answer::Joined(joined)) = call.run(&AtomicBool::new(false)) {
                 return joined;
             }
@@ -435,8 +440,8 @@ fn join(members: &BTreeMap<u64, String>, name: &str, identity: u128, address: &s
     panic!("{name} got no place");
 }
 
-fn named(id: u64, name: &str, identity: Option<u128>, options: Options) -> Options {
-    Options { id, joins: Some(Joins { name: name.into(), identity }), ..options }
+fn named(id: u64, name: &str, identity: Option<u128>, options: NodeOptions) -> NodeOptions {
+    NodeOptions { id, joins: Some(Joins { name: name.into(), identity }), ..options }
 }
 
 #[test]
@@ -462,7 +467,7 @@ fn a_node_that_joins_by_its_name_gets_an_id_and_a_vote_and_takes_the_place_of_it
             peers.chain(status.votes.then_some(status.id)).collect::<std::collections::BTreeSet<_>>()
         };
         hosts.get_mut(&id).unwrap().until("has its vote", |host| voters(host) == [1, 2, 3, id].into());
-        let refused = Ask::Join(Join {
+        let refused = AdminAsk::Join(Join {
             name: "app-3".into(),
             identity: vec![7; 16],
             address: "elsewhere:1".into(),
@@ -477,7 +482,7 @@ fn a_node_that_joins_by_its_name_gets_an_id_and_a_vote_and_takes_the_place_of_it
             let mut back = Host::start(named(4, "app-3", None, again));
             back.propose(10, b"y");
             back.until("resolved", |host| host.resolved.contains_key(&10));
-            let call = Call {
+            let call = ToolCall {
                 address: members[&1].clone(),
                 cluster: "test".into(),
                 ask: refused,
@@ -506,7 +511,7 @@ fn s2_a_directory_that_takes_another_id_before_it_belongs_to_a_cluster_goes_on_c
     let unreachable = (1..=3).map(|id| (id, format!("127.0.0.1:{id}"))).collect::<BTreeMap<_, _>>();
     for (boot, id) in [(1, 1), (2, 1), (3, 2), (4, 1)] {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
-        let start = Options {
+        let start = NodeOptions {
             data_dir: Some(dir.path().join("node")),
             ..named(id, "app-0", Some(0xa), options(id, &unreachable, Listen::Socket(socket), Some(dir.path())))
         };
@@ -588,7 +593,7 @@ fn m3_what_cannot_be_recovered_is_left_alone() {
     assert!(alone.contains("only member"), "{alone}");
     let (mut sockets, members) = sockets(2);
     let socket = Listen::Socket(sockets.remove(0));
-    let unformed = Options { data_dir: Some(dir.path().join("u")), ..options(1, &members, socket, None) };
+    let unformed = NodeOptions { data_dir: Some(dir.path().join("u")), ..options(1, &members, socket, None) };
     let mut host = Host::start(unformed);
     host.until("listens", |host| host.listening);
     host.close();
@@ -657,7 +662,7 @@ fn a_node_is_dialled_where_it_advertises_itself() {
     let mut sockets = sockets.into_iter().map(Listen::Socket);
     let mut one = Host::start(options(1, &members, sockets.next().unwrap(), None));
     let advertise = Some(actual.clone());
-    let two = Options { advertise, ..options(2, &members, sockets.next().unwrap(), None) };
+    let two = NodeOptions { advertise, ..options(2, &members, sockets.next().unwrap(), None) };
     let mut two = Host::start(two);
     one.until("leads", |host| host.leadership.leading_from.is_some());
     let shown = |host: &Host| host.spawned.port.status.lock().peers[0].address.clone();
@@ -780,7 +785,7 @@ fn put_back(mut hosts: BTreeMap<u64, Host>, members: &BTreeMap<u64, String>, dir
     let logs: BTreeMap<_, _> = (1..=3).map(|id| (id, TestLog::default())).collect();
     let hosts = (1..=3).map(|id| {
         let options = options(id, members, Listen::Address(members[&id].clone()), Some(dir));
-        (id, Host::start(Options { dispatch: logs[&id].dispatch(), ..options }))
+        (id, Host::start(NodeOptions { dispatch: logs[&id].dispatch(), ..options }))
     });
     PutBack { hosts: hosts.collect(), logs }
 }

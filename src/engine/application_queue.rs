@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::command::{Command, Kind};
+use super::command::{Command, CommandKind};
 use super::log_view::LogView;
 use super::replicated::Replicated;
 use super::{Applied, Fault, Token};
@@ -246,7 +246,7 @@ impl ApplicationQueue {
     }
 
     /// Whether commands of this kind are for the application.
-    pub fn takes(&self, kind: Kind) -> bool {
-        kind.is_applications() || (self.takes_objects && matches!(kind, Kind::Object | Kind::Note))
+    pub fn takes(&self, kind: CommandKind) -> bool {
+        kind.is_applications() || (self.takes_objects && matches!(kind, CommandKind::Object | CommandKind::Note))
     }
 }

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use raft::eraftpb::{ConfState, Entry};
 
 use super::application_queue::{ApplicationQueue, Marker};
-use super::clients::{self, Clients};
-use super::command::{Command, Header, Kind};
-use super::coordination::{Action, ClaimAnswer, Coordination, Event, LogPosition};
+use super::clients::{self, ClientSessions};
+use super::command::{Command, CommandKind, Header};
+use super::coordination::{ClaimAnswer, Coordination, CoordinationAction, CoordinationEvent, LogPosition};
 use super::group_table::{self, Group};
 use super::keys::Keys;
 use super::membership::{Membership, Plan};
@@ -92,7 +92,7 @@ impl Applier {
             state.coordination = Coordination::default();
         }
         if mutants::on(Mutant::SnapshotWithoutClients) {
-            state.clients = Clients::default();
+            state.clients = ClientSessions::default();
         }
         if mutants::on(Mutant::SnapshotWithoutKeys) {
             state.keys = Keys::default();
@@ -123,9 +123,13 @@ impl Applier {
     }
 
     /// Carries out an admitted command about locks and timers.
-    pub fn coordinate(&mut self, index: u64, command: &Command) -> Result<(ClaimAnswer, Vec<Event>), Fault> {
+    pub fn coordinate(
+        &mut self,
+        index: u64,
+        command: &Command,
+    ) -> Result<(ClaimAnswer, Vec<CoordinationEvent>), Fault> {
         let unknown = Fault::Unknown { what: "a command about locks", index };
-        let action = Action::decode(command.payload()).ok_or(unknown)?;
+        let action = CoordinationAction::decode(command.payload()).ok_or(unknown)?;
         let header = command.header();
         // A client owns its claims, whichever node has proposed them.
         let owner = header.client_header.map_or(header, |it| Header { origin: it.client, boot: 0, ..header });
@@ -134,24 +138,25 @@ impl Applier {
 
     /// The current answer to a command about locks that was applied before; `None` for other commands.
     pub fn answer_again(&self, command: &Command) -> Option<ClaimAnswer> {
-        let action = Action::decode(command.payload()).filter(|_| Kind::Coordination.is_of(command.as_bytes()))?;
+        let action = CoordinationAction::decode(command.payload())
+            .filter(|_| CommandKind::Coordination.is_of(command.as_bytes()))?;
         let owner = command.client_header().map_or(self.own.id, |it| it.client);
         Some(self.state.coordination.answer_again(owner, &action, self.state.timestamp_ns))
     }
 
     /// Carries out an admitted command about clients' sessions. Returns the id of a new session, otherwise 0.
-    pub fn apply_session(&mut self, index: u64, command: &Command) -> Result<(NodeId, Vec<Event>), Fault> {
-        let action = clients::Action::decode(command.payload());
+    pub fn apply_session(&mut self, index: u64, command: &Command) -> Result<(NodeId, Vec<CoordinationEvent>), Fault> {
+        let action = clients::SessionAction::decode(command.payload());
         let position = self.position(index);
         Ok(match action.ok_or(Fault::Unknown { what: "a command about clients", index })? {
-            clients::Action::Open { ttl_ns } => {
+            clients::SessionAction::Open { ttl_ns } => {
                 (self.state.clients.open(position.token(), ttl_ns, self.state.timestamp_ns).unwrap_or(0), Vec::new())
             }
-            clients::Action::Renew { clients } => {
+            clients::SessionAction::Renew { clients } => {
                 self.state.clients.renew(&clients, self.state.timestamp_ns);
                 (0, Vec::new())
             }
-            clients::Action::Close { client } => {
+            clients::SessionAction::Close { client } => {
                 self.state.clients.close(client);
                 (0, self.state.coordination.leave(position, client))
             }
@@ -166,27 +171,27 @@ impl Applier {
         command: &Command,
         voters: Vec<NodeId>,
     ) -> Result<(GroupId, Vec<GroupId>), Fault> {
-        let action = group_table::Action::decode(command.payload());
+        let action = group_table::TableAction::decode(command.payload());
         let groups = &mut self.state.groups;
         Ok(match action.ok_or(Fault::Unknown { what: "a command about groups", index })? {
-            group_table::Action::Create { kind, name, replicas } => {
+            group_table::TableAction::Create { kind, name, replicas } => {
                 let eligible = eligible(&self.state.membership, &voters);
                 let group = Group { kind, name, founders: voters, placement: None };
                 let group = groups.create(index, group, replicas, &eligible).unwrap_or(0);
                 (group, if group == index { vec![group] } else { Vec::new() })
             }
-            group_table::Action::Remove { group } => {
+            group_table::TableAction::Remove { group } => {
                 (group, groups.remove(group).then_some(group).into_iter().collect())
             }
-            group_table::Action::RemoveNamed { kind, name } => match groups.find(&kind, &name) {
+            group_table::TableAction::RemoveNamed { kind, name } => match groups.find(&kind, &name) {
                 Some(group) => (group, groups.remove(group).then_some(group).into_iter().collect()),
                 None => (0, Vec::new()),
             },
-            group_table::Action::Settle(settled) => {
+            group_table::TableAction::Settle(settled) => {
                 let news = settled.into_iter().filter(|(group, version)| groups.settle(*group, *version));
                 (0, news.map(|(group, _)| group).collect())
             }
-            group_table::Action::Absent { node, is_absent } => {
+            group_table::TableAction::Absent { node, is_absent } => {
                 match is_absent {
                     true => groups.absent.insert(node),
                     false => groups.absent.remove(&node),
@@ -197,7 +202,7 @@ impl Applier {
     }
 
     /// Ends the claims and sessions that expire at the replicated time of the entry at `index`.
-    pub fn lapse(&mut self, index: u64) -> Vec<Event> {
+    pub fn lapse(&mut self, index: u64) -> Vec<CoordinationEvent> {
         let mut events = match self.state.timestamp_ns < self.state.coordination.earliest_expiry_ns() {
             true => Vec::new(),
             false => self.state.coordination.pass(self.position(index)),
@@ -259,7 +264,7 @@ impl Applier {
         self.pass(index);
         if verdict != Verdict::Fresh {
             self.state.skipped.push(index);
-        } else if header.kind == Kind::Object {
+        } else if header.kind == CommandKind::Object {
             // Without the object, this replica would differ from the others.
             return Err(Fault::NoObjects { index });
         }
@@ -272,7 +277,7 @@ impl Applier {
         self.applied_bytes += command.as_bytes().len() as u64;
         self.applied_commands += 1;
         self.state.timestamp_ns = self.state.timestamp_ns.max(header.timestamp_ns);
-        if header.kind == Kind::Note && header.number == 0 {
+        if header.kind == CommandKind::Note && header.number == 0 {
             return Ok(Verdict::Fresh);
         }
         let is_member = self.state.membership.members.contains_key(&header.origin);
@@ -475,7 +480,7 @@ mod tests {
     fn a_used_key_is_known_also_when_there_is_no_room_for_others() {
         let named = |index, digest: u128| {
             let body = [&digest.to_le_bytes(), u64::MAX.to_le_bytes().as_slice()].concat();
-            let mut command = Command::of(Kind::Keyed, &body);
+            let mut command = Command::of(CommandKind::Keyed, &body);
             command.set_origin(1, 1, index);
             Entry { index, term: 2, data: command.into_bytes(), ..Default::default() }
         };

@@ -22,19 +22,19 @@ pub struct Waiter {
 
 /// Calls that wait for the same kind of event, oldest first, each with what it waits for.
 #[derive(Debug)]
-pub struct Waiting<T> {
+pub struct WaitingCalls<T> {
     calls: VecDeque<(Waiter, T)>,
     /// No call has an earlier deadline. To save time, this is not updated when calls end.
     next_deadline_ns: u64,
 }
 
-impl<T> Default for Waiting<T> {
+impl<T> Default for WaitingCalls<T> {
     fn default() -> Self {
         Self { calls: VecDeque::new(), next_deadline_ns: u64::MAX }
     }
 }
 
-impl<T> Waiting<T> {
+impl<T> WaitingCalls<T> {
     pub fn push(&mut self, waiter: Waiter, what: T) {
         self.next_deadline_ns = self.next_deadline_ns.min(waiter.deadline_ns);
         self.calls.push_back((waiter, what));
@@ -125,13 +125,13 @@ pub struct Calls {
     /// Reads, until a ReadIndex round answers them.
     pub reads: Reads,
     /// Calls for a snapshot of this entry or a later one.
-    pub snapshots: Waiting<u64>,
+    pub snapshots: WaitingCalls<u64>,
     /// Calls to transfer leadership.
-    pub transfers: Waiting<()>,
+    pub transfers: WaitingCalls<()>,
     /// Changes of the members, until their joint configuration is left.
-    pub changes: Waiting<JointChange>,
+    pub changes: WaitingCalls<JointChange>,
     /// Calls whose outcome is known, until the application has applied this entry.
-    pub application: Waiting<u64>,
+    pub application: WaitingCalls<u64>,
     /// Calls that wait for locks. Their callers check the deadlines.
     pub watches: Watches,
     pub obstacles: Obstacles,

@@ -24,7 +24,7 @@ pub const CLIENTS_MAX: usize = 1 << 16;
 
 /// A command of a member about its clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum SessionAction {
     /// Open a session.
     Open {
         /// Time to live without a command or a renewal, in replicated time.
@@ -43,7 +43,7 @@ pub enum Action {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WireAction {
+struct WireSessionAction {
     #[prost(uint32, tag = "1")]
     verb: u32,
     #[prost(uint64, tag = "2")]
@@ -52,7 +52,7 @@ struct WireAction {
     clients: Vec<NodeId>,
 }
 
-impl Action {
+impl SessionAction {
     /// Encodes it for a command's payload.
     pub fn encode(&self) -> Vec<u8> {
         let (verb, ttl_ns, clients) = match self {
@@ -60,12 +60,12 @@ impl Action {
             Self::Renew { clients } => (2, 0, clients.clone()),
             Self::Close { client } => (3, 0, vec![*client]),
         };
-        WireAction { verb, ttl_ns, clients }.encode_to_vec()
+        WireSessionAction { verb, ttl_ns, clients }.encode_to_vec()
     }
 
     /// Decodes [`Self::encode`]; `None` if it is invalid in this build.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let WireAction { verb, ttl_ns, clients } = WireAction::decode(bytes).ok()?;
+        let WireSessionAction { verb, ttl_ns, clients } = WireSessionAction::decode(bytes).ok()?;
         match (verb, clients.as_slice()) {
             (1, []) if ttl_ns > 0 => Some(Self::Open { ttl_ns }),
             (2, _) => Some(Self::Renew { clients }),
@@ -92,38 +92,38 @@ pub struct StoredClient {
 
 /// All clients' sessions.
 #[derive(Clone, Debug, Default)]
-pub struct Clients {
-    sessions: BTreeMap<NodeId, Client>,
+pub struct ClientSessions {
+    sessions: BTreeMap<NodeId, ClientSession>,
     /// No session ends before this replicated time. Renewals do not update it.
     earliest_expiry_ns: u64,
 }
 
-impl PartialEq for Clients {
+impl PartialEq for ClientSessions {
     fn eq(&self, other: &Self) -> bool {
         self.sessions == other.sessions
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Client {
+struct ClientSession {
     session: Session,
     ttl_ns: u64,
     renewed_ns: u64,
 }
 
-impl Client {
+impl ClientSession {
     fn ends_ns(&self) -> u64 {
         self.renewed_ns.saturating_add(self.ttl_ns)
     }
 }
 
-impl Clients {
+impl ClientSessions {
     /// Opens a session. `token` is unique to its entry. `None` if there are too many.
     pub fn open(&mut self, token: u64, ttl_ns: u64, now_ns: u64) -> Option<NodeId> {
         if self.sessions.len() >= CLIENTS_MAX {
             return None;
         }
-        let client = Client { session: Session::of_client(1, Vec::new())?, ttl_ns, renewed_ns: now_ns };
+        let client = ClientSession { session: Session::of_client(1, Vec::new())?, ttl_ns, renewed_ns: now_ns };
         self.earliest_expiry_ns = self.earliest_expiry_ns().min(client.ends_ns());
         self.sessions.insert(CLIENT_BIT | token, client);
         Some(CLIENT_BIT | token)
@@ -172,7 +172,7 @@ impl Clients {
         let late = self.sessions.iter().filter(|(_, client)| client.ends_ns() <= now_ns);
         let late = late.map(|(id, _)| *id).collect::<Vec<_>>();
         late.iter().for_each(|client| drop(self.sessions.remove(client)));
-        self.earliest_expiry_ns = self.sessions.values().map(Client::ends_ns).min().unwrap_or(u64::MAX);
+        self.earliest_expiry_ns = self.sessions.values().map(ClientSession::ends_ns).min().unwrap_or(u64::MAX);
         late
     }
 
@@ -199,7 +199,7 @@ impl Clients {
     /// Encodes it for a snapshot.
     pub fn stored(&self) -> Vec<StoredClient> {
         let stored = self.sessions.iter().map(|(id, client)| {
-            let Client { session, ttl_ns, renewed_ns } = client;
+            let ClientSession { session, ttl_ns, renewed_ns } = client;
             let (floor, applied) = (session.floor(), session.words());
             StoredClient { id: *id, ttl_ns: *ttl_ns, renewed_ns: *renewed_ns, floor, applied }
         });
@@ -210,12 +210,12 @@ impl Clients {
     pub fn from_stored(stored: Vec<StoredClient>) -> Option<Self> {
         let mut sessions = BTreeMap::new();
         for StoredClient { id, ttl_ns, renewed_ns, floor, applied } in stored {
-            let client = Client { session: Session::of_client(floor, applied)?, ttl_ns, renewed_ns };
+            let client = ClientSession { session: Session::of_client(floor, applied)?, ttl_ns, renewed_ns };
             if id & CLIENT_BIT == 0 || sessions.insert(id, client).is_some() {
                 return None;
             }
         }
-        let earliest_expiry_ns = sessions.values().map(Client::ends_ns).min().unwrap_or(u64::MAX);
+        let earliest_expiry_ns = sessions.values().map(ClientSession::ends_ns).min().unwrap_or(u64::MAX);
         Some(Self { sessions, earliest_expiry_ns })
     }
 
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn s1_a_second_copy_is_skipped_from_any_proposer() {
-        let mut clients = Clients::default();
+        let mut clients = ClientSessions::default();
         let client = clients.open(7, 100, 0).unwrap();
         assert_eq!(client, CLIENT_BIT | 7);
         assert_eq!(clients.admit(&nth(client, 1, 1), 1), Verdict::Fresh);
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn a_session_ends_when_its_client_is_away_for_its_time_to_live() {
-        let mut clients = Clients::default();
+        let mut clients = ClientSessions::default();
         assert_eq!((clients.earliest_expiry_ns(), clients.lapse(u64::MAX - 1)), (u64::MAX, vec![]));
         let [one, other, third] =
             [(1, 100), (2, 50), (3, 50)].map(|(token, ttl)| clients.open(token, ttl, 10).unwrap());
@@ -268,20 +268,24 @@ mod tests {
 
     #[test]
     fn sessions_survive_the_round_trip_and_what_cannot_be_is_refused() {
-        let mut clients = Clients::default();
+        let mut clients = ClientSessions::default();
         let client = clients.open(7, 100, 5).unwrap();
         for number in [1, 2, 70, 200] {
             clients.admit(&nth(client, number, 2), 9);
         }
         let stored = clients.stored();
-        assert_eq!(Clients::from_stored(stored.clone()), Some(clients));
-        assert_eq!(Clients::from_stored([stored.clone(), stored.clone()].concat()), None, "twice");
+        assert_eq!(ClientSessions::from_stored(stored.clone()), Some(clients));
+        assert_eq!(ClientSessions::from_stored([stored.clone(), stored.clone()].concat()), None, "twice");
         let of_a_node = StoredClient { id: 7, ..stored[0].clone() };
-        assert_eq!(Clients::from_stored(vec![of_a_node]), None);
-        for action in [Action::Open { ttl_ns: 5 }, Action::Renew { clients: vec![1, 2] }, Action::Close { client: 1 }] {
-            assert_eq!(Action::decode(&action.encode()), Some(action));
+        assert_eq!(ClientSessions::from_stored(vec![of_a_node]), None);
+        for action in [
+            SessionAction::Open { ttl_ns: 5 },
+            SessionAction::Renew { clients: vec![1, 2] },
+            SessionAction::Close { client: 1 },
+        ] {
+            assert_eq!(SessionAction::decode(&action.encode()), Some(action));
         }
-        assert_eq!(Action::decode(&Action::Open { ttl_ns: 0 }.encode()), None);
-        assert_eq!(Action::decode(b"\xff"), None);
+        assert_eq!(SessionAction::decode(&SessionAction::Open { ttl_ns: 0 }.encode()), None);
+        assert_eq!(SessionAction::decode(b"\xff"), None);
     }
 }

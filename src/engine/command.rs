@@ -6,7 +6,7 @@
 //! | offset | bytes | field |
 //! |---|---|---|
 //! | 0 | 1 | format version, [`VERSION`] |
-//! | 1 | 1 | kind, [`Kind`] |
+//! | 1 | 1 | kind, [`CommandKind`] |
 //! | 2 | 2 | flags, zero in version 1 |
 //! | 4 | 4 | length of the extension block between header and payload: 0, or 24 for a client's command |
 //! | 8 | 8 | origin: the node that proposed it |
@@ -25,7 +25,7 @@
 //! | 72 | 8 | number: unique in that session |
 //! | 80 | 8 | floor: the client's lowest number without an outcome |
 //!
-//! Before the payload of a command with a key ([`Kind::Keyed`]):
+//! Before the payload of a command with a key ([`CommandKind::Keyed`]):
 //!
 //! | bytes | field |
 //! |---|---|
@@ -49,7 +49,7 @@ pub const VERSION: u8 = 1;
 /// Kind of a command's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(u8)]
-pub enum Kind {
+pub enum CommandKind {
     /// Bytes for the application's state machine.
     Application = 1,
     /// Changes of the members ([`super::membership`]).
@@ -69,7 +69,7 @@ pub enum Kind {
     Group = 8,
 }
 
-impl Kind {
+impl CommandKind {
     /// Whether it is for the application's state machine.
     pub fn is_applications(self) -> bool {
         matches!(self, Self::Application | Self::Keyed)
@@ -106,7 +106,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
     /// What the payload is.
-    pub kind: Kind,
+    pub kind: CommandKind,
     /// The node that proposed the command.
     pub origin: NodeId,
     /// The boot number of the origin's start.
@@ -182,20 +182,20 @@ pub enum CommandError {
 impl Command {
     /// Copies the application's `payload` after a blank header.
     pub fn new(payload: &[u8]) -> Self {
-        Self::of(Kind::Application, payload)
+        Self::of(CommandKind::Application, payload)
     }
 
     /// Copies `payload` after a header that is blank but for its kind.
-    pub fn of(kind: Kind, payload: &[u8]) -> Self {
+    pub fn of(kind: CommandKind, payload: &[u8]) -> Self {
         Self::with_extension(&[], kind, payload)
     }
 
     /// The same, for a client.
-    pub fn of_client(of: ClientHeader, kind: Kind, payload: &[u8]) -> Self {
+    pub fn of_client(of: ClientHeader, kind: CommandKind, payload: &[u8]) -> Self {
         Self::with_extension([of.client, of.number, of.floor].map(u64::to_le_bytes).as_flattened(), kind, payload)
     }
 
-    fn with_extension(extension: &[u8], kind: Kind, payload: &[u8]) -> Self {
+    fn with_extension(extension: &[u8], kind: CommandKind, payload: &[u8]) -> Self {
         let mut bytes = Vec::with_capacity(HEADER_LEN + extension.len() + payload.len());
         bytes.resize(HEADER_LEN, 0);
         bytes[0] = VERSION;
@@ -213,7 +213,7 @@ impl Command {
 
     /// Whether it changes the members.
     pub fn is_membership(&self) -> bool {
-        Kind::Membership.is_of(&self.0)
+        CommandKind::Membership.is_of(&self.0)
     }
 
     /// Checks that `bytes` hold a command of a known format.
@@ -225,7 +225,7 @@ impl Command {
     /// The payload that the application has proposed.
     pub fn payload(&self) -> &[u8] {
         let body = self.body();
-        match Kind::Keyed.is_of(&self.0) {
+        match CommandKind::Keyed.is_of(&self.0) {
             true => body.get(KEY_LEN..).unwrap_or_default(),
             false => body,
         }
@@ -233,7 +233,7 @@ impl Command {
 
     /// Whether it is longer than this `max_entry_bytes`.
     pub fn exceeds(&self, max_entry_bytes: u64) -> bool {
-        self.payload().len() as u64 > max_entry_bytes && Kind::of(&self.0).is_some_and(Kind::is_limited)
+        self.payload().len() as u64 > max_entry_bytes && CommandKind::of(&self.0).is_some_and(CommandKind::is_limited)
     }
 
     /// Everything after the header, with the key: what [`Self::of`] was given.
@@ -244,7 +244,7 @@ impl Command {
 
     /// Its key, if it has one.
     pub fn key(&self) -> Option<Key> {
-        let block = Kind::Keyed.is_of(&self.0).then(|| self.body().first_chunk::<KEY_LEN>()).flatten()?;
+        let block = CommandKind::Keyed.is_of(&self.0).then(|| self.body().first_chunk::<KEY_LEN>()).flatten()?;
         let digest = u128::from(word(block, 0)) | u128::from(word(block, 8)) << 64;
         Some(Key { digest, ttl_ns: word(block, 16) })
     }
@@ -313,7 +313,7 @@ pub fn decode(bytes: &[u8]) -> Result<Header, CommandError> {
     if bytes[0] != VERSION {
         return Err(CommandError::Version { found: bytes[0] });
     }
-    let kind = Kind::of(bytes).ok_or(CommandError::Field { field: "kind", found: u64::from(bytes[1]) })?;
+    let kind = CommandKind::of(bytes).ok_or(CommandError::Field { field: "kind", found: u64::from(bytes[1]) })?;
     let extra = u32::from_le_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]) as usize;
     if bytes[2] != 0 || bytes[3] != 0 {
         let found = u64::from(u16::from_le_bytes([bytes[2], bytes[3]]));
@@ -322,7 +322,7 @@ pub fn decode(bytes: &[u8]) -> Result<Header, CommandError> {
     if extra != 0 && (extra != CLIENT_HEADER_LEN || bytes.len() < HEADER_LEN + CLIENT_HEADER_LEN) {
         return Err(CommandError::Field { field: "extension length", found: extra as u64 });
     }
-    if kind == Kind::Keyed && bytes.len() < HEADER_LEN + extra + KEY_LEN {
+    if kind == CommandKind::Keyed && bytes.len() < HEADER_LEN + extra + KEY_LEN {
         return Err(CommandError::Field { field: "length", found: bytes.len() as u64 });
     }
     let get = |at| word(bytes, at);
@@ -355,7 +355,7 @@ mod tests {
         assert_eq!(
             command.header(),
             Header {
-                kind: Kind::Application,
+                kind: CommandKind::Application,
                 origin: 3,
                 boot: 7,
                 number: 11,
@@ -372,11 +372,11 @@ mod tests {
     #[test]
     fn commands_for_clients_are_marked() {
         let client_header = ClientHeader { client: 5, number: 6, floor: 4 };
-        let mut command = Command::of_client(client_header, Kind::Object, b"payload");
+        let mut command = Command::of_client(client_header, CommandKind::Object, b"payload");
         command.set_origin(3, 7, 11);
         let read = Command::from_bytes(command.into_bytes()).unwrap();
         let header = read.header();
-        assert_eq!((header.kind, header.origin, header.client_header), (Kind::Object, 3, Some(client_header)));
+        assert_eq!((header.kind, header.origin, header.client_header), (CommandKind::Object, 3, Some(client_header)));
         assert_eq!(read.payload(), b"payload");
         let cut = read.as_bytes()[..HEADER_LEN + 23].to_vec();
         assert_eq!(Command::from_bytes(cut), Err(CommandError::Field { field: "extension length", found: 24 }));
@@ -388,12 +388,14 @@ mod tests {
         body.extend(9u64.to_le_bytes());
         body.extend(b"payload");
         let client_header = ClientHeader { client: 5, number: 6, floor: 4 };
-        for command in [Command::of(Kind::Keyed, &body), Command::of_client(client_header, Kind::Keyed, &body)] {
+        for command in
+            [Command::of(CommandKind::Keyed, &body), Command::of_client(client_header, CommandKind::Keyed, &body)]
+        {
             let read = Command::from_bytes(command.into_bytes()).unwrap();
             assert_eq!((read.payload(), read.body()), (b"payload".as_slice(), body.as_slice()));
             assert_eq!(read.key(), Some(Key { digest: 7, ttl_ns: 9 }));
         }
-        let short = Command::of(Kind::Keyed, &body[..KEY_LEN - 1]);
+        let short = Command::of(CommandKind::Keyed, &body[..KEY_LEN - 1]);
         assert_eq!((short.payload(), short.key()), (b"".as_slice(), None));
         assert!(Command::from_bytes(short.into_bytes()).is_err());
         assert_eq!(Command::new(&body).key(), None);

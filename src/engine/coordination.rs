@@ -32,7 +32,7 @@ const FORGETS_LATE_NS: u64 = 60_000_000_000;
 
 /// A command about locks and timers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum CoordinationAction {
     /// Claim `name`.
     Acquire {
         /// Id of the new claim.
@@ -86,7 +86,7 @@ pub struct Tick {
     pub is_done: bool,
 }
 
-/// The answer to an [`Action`].
+/// The answer to an [`CoordinationAction`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClaimAnswer {
     /// Done.
@@ -160,7 +160,7 @@ impl LogPosition {
 
 /// A change that can end pending calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub enum CoordinationEvent {
     /// A claim holds.
     Holds(Holder),
     /// A claim has ended.
@@ -184,7 +184,7 @@ pub struct Coordination {
 struct Name {
     holders: Vec<Holder>,
     /// Claims that wait, by the index of their entry.
-    line: BTreeMap<u64, Waiting>,
+    line: BTreeMap<u64, WaitingClaim>,
     tick: Option<Tick>,
     /// How long its tick is remembered after the last claim; 0 for ever. Replicas of an older build keep it for ever,
     /// but the next tick of the name is later than any before, so all replicas agree again from there on.
@@ -194,7 +194,7 @@ struct Name {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Waiting {
+struct WaitingClaim {
     owner: NodeId,
     claim: ClaimId,
     permits: u32,
@@ -256,12 +256,17 @@ impl Owner {
 struct Changes {
     /// Names that may have room for another holder.
     touched: BTreeSet<String>,
-    events: Vec<Event>,
+    events: Vec<CoordinationEvent>,
 }
 
 impl Coordination {
     /// Applies `action` of the origin of `header`. It must not have been applied before.
-    pub fn apply(&mut self, position: LogPosition, header: &Header, action: Action) -> (ClaimAnswer, Vec<Event>) {
+    pub fn apply(
+        &mut self,
+        position: LogPosition,
+        header: &Header,
+        action: CoordinationAction,
+    ) -> (ClaimAnswer, Vec<CoordinationEvent>) {
         let mut changes = Changes::default();
         self.lapse(position, &mut changes);
         let owner = header.origin;
@@ -270,7 +275,7 @@ impl Coordination {
             self.remove_all(owner, u64::MAX, &mut changes);
         }
         let acquired = match &action {
-            Action::Acquire { claim, .. } => Some(*claim),
+            CoordinationAction::Acquire { claim, .. } => Some(*claim),
             _ => None,
         };
         let answer = self.act(position, header, action, &mut changes);
@@ -280,7 +285,7 @@ impl Coordination {
     }
 
     /// Replicated time advances to that of `position`.
-    pub fn pass(&mut self, position: LogPosition) -> Vec<Event> {
+    pub fn pass(&mut self, position: LogPosition) -> Vec<CoordinationEvent> {
         let mut changes = Changes::default();
         self.lapse(position, &mut changes);
         self.move_up(position, &mut changes);
@@ -288,7 +293,7 @@ impl Coordination {
     }
 
     /// Ends all claims of `owner`, which will not return.
-    pub fn leave(&mut self, position: LogPosition, owner: NodeId) -> Vec<Event> {
+    pub fn leave(&mut self, position: LogPosition, owner: NodeId) -> Vec<CoordinationEvent> {
         let mut changes = Changes::default();
         // First, so that no claim that expires now gets this entry's token (rule M4).
         self.lapse(position, &mut changes);
@@ -323,17 +328,19 @@ impl Coordination {
     }
 
     /// The answer to an `action` that was applied before, in case the first answer was lost.
-    pub fn answer_again(&self, owner: NodeId, action: &Action, now_ns: u64) -> ClaimAnswer {
+    pub fn answer_again(&self, owner: NodeId, action: &CoordinationAction, now_ns: u64) -> ClaimAnswer {
         match *action {
-            Action::Acquire { claim, .. } => self.answer_now(owner, claim),
-            Action::Tick { claim, at_ns, .. } => {
+            CoordinationAction::Acquire { claim, .. } => self.answer_now(owner, claim),
+            CoordinationAction::Tick { claim, at_ns, .. } => {
                 let ClaimAnswer::Holds(token) = self.answer_now(owner, claim) else { return ClaimAnswer::Lapsed };
                 let name = self.owners.get(&owner).and_then(|owner| owner.claims.get(&claim)).map(|claim| &claim.name);
                 let tick = name.and_then(|name| self.names.get(name)?.tick).unwrap_or_default();
                 // Only the holder claims ticks, so a tick that is newer than its lock is its own.
                 ClaimAnswer::Tick { tick, now_ns, is_claimed: tick.at_ns == at_ns && tick.token > token }
             }
-            Action::Release { .. } | Action::Renew | Action::FinishTick { .. } => ClaimAnswer::Done,
+            CoordinationAction::Release { .. } | CoordinationAction::Renew | CoordinationAction::FinishTick { .. } => {
+                ClaimAnswer::Done
+            }
         }
     }
 
@@ -383,10 +390,16 @@ impl Coordination {
         self.names.is_empty()
     }
 
-    fn act(&mut self, position: LogPosition, header: &Header, action: Action, changes: &mut Changes) -> ClaimAnswer {
+    fn act(
+        &mut self,
+        position: LogPosition,
+        header: &Header,
+        action: CoordinationAction,
+        changes: &mut Changes,
+    ) -> ClaimAnswer {
         let (owner, now_ns) = (header.origin, position.timestamp_ns);
         match action {
-            Action::Acquire { claim, name, permits, ttl_ns, note } => {
+            CoordinationAction::Acquire { claim, name, permits, ttl_ns, note } => {
                 self.owners.entry(owner).or_insert_with(|| Owner::new(header.boot, now_ns));
                 let new = Claim { name: name.clone(), since: position.index, permits, ttl_ns, held_since_ns: 0, note };
                 let is_new = self.change(owner, |claimant| {
@@ -399,20 +412,20 @@ impl Coordination {
                 });
                 if is_new == Some(true) {
                     let line = &mut self.names.entry(name.clone()).or_default().line;
-                    line.insert(position.index, Waiting { owner, claim, permits });
+                    line.insert(position.index, WaitingClaim { owner, claim, permits });
                     changes.touched.insert(name);
                 }
                 ClaimAnswer::Waits
             }
-            Action::Release { claim } => {
+            CoordinationAction::Release { claim } => {
                 self.remove(owner, claim, changes);
                 ClaimAnswer::Done
             }
-            Action::Renew => {
+            CoordinationAction::Renew => {
                 self.change(owner, |owner| owner.renewed_ns = now_ns);
                 ClaimAnswer::Done
             }
-            Action::Tick { claim, at_ns, is_replicated, is_done, keep_ns } => {
+            CoordinationAction::Tick { claim, at_ns, is_replicated, is_done, keep_ns } => {
                 let Some(name) = self.name_under(owner, claim) else { return ClaimAnswer::Lapsed };
                 name.keep_ns = keep_ns;
                 let last = name.tick.get_or_insert_default();
@@ -423,7 +436,7 @@ impl Coordination {
                 }
                 ClaimAnswer::Tick { tick: *last, now_ns, is_claimed }
             }
-            Action::FinishTick { claim, at_ns } => {
+            CoordinationAction::FinishTick { claim, at_ns } => {
                 let last = self.name_under(owner, claim).map(|name| name.tick.get_or_insert_default());
                 if let Some(tick) = last.filter(|tick| tick.at_ns == at_ns) {
                     tick.is_done = true;
@@ -490,10 +503,10 @@ impl Coordination {
         if let Some(named) = self.names.get_mut(&name) {
             if named.line.remove(&since).is_none() {
                 named.holders.retain(|holder| (holder.owner, holder.claim) != (owner, claim));
-                changes.events.push(Event::Holders(name.clone()));
+                changes.events.push(CoordinationEvent::Holders(name.clone()));
             }
         }
-        changes.events.push(Event::Gone(owner, claim));
+        changes.events.push(CoordinationEvent::Gone(owner, claim));
         changes.touched.insert(name);
     }
 
@@ -504,7 +517,7 @@ impl Coordination {
             let Some(name) = self.names.get_mut(&key) else { continue };
             let mut has_moved = false;
             while let Some(first) = name.line.first_entry() {
-                let Waiting { owner, claim, permits } = *first.get();
+                let WaitingClaim { owner, claim, permits } = *first.get();
                 if name.holders.len() >= permits as usize && !mutants::on(Mutant::HoldTogether) {
                     break;
                 }
@@ -514,7 +527,7 @@ impl Coordination {
                 if let Some(claim) = self.owners.get_mut(&owner).and_then(|owner| owner.claims.get_mut(&claim)) {
                     claim.held_since_ns = position.timestamp_ns;
                 }
-                changes.events.push(Event::Holds(holder));
+                changes.events.push(CoordinationEvent::Holds(holder));
                 has_moved = true;
             }
             if name.fades_ns > 0 {
@@ -527,7 +540,7 @@ impl Coordination {
                 self.fading.insert((name.fades_ns, key.clone()));
             }
             if has_moved {
-                changes.events.push(Event::Holders(key));
+                changes.events.push(CoordinationEvent::Holders(key));
             }
         }
     }

@@ -26,7 +26,7 @@ use super::admission::{self, Refused};
 use super::application_queue::HandOut;
 use super::applier::Applier;
 use super::calls::{Calls, Waiter};
-use super::command::{Command, Kind};
+use super::command::{Command, CommandKind};
 use super::leader_state::LeaderState;
 use super::log_view::LogView;
 use super::persist::{Persist, PersistQueue};
@@ -42,7 +42,7 @@ use crate::storage::StorageError;
 pub(super) use self::inspect::fold;
 #[cfg(feature = "sim")]
 pub use self::inspect::{Cursors, Follower, Sizes};
-pub use self::opening::{preferred_leader, Opening, Settings};
+pub use self::opening::{preferred_leader, EngineSettings, Opening};
 pub use self::rest::lets_rest;
 pub use self::status::{EngineStatus, PeerProgress, Volume};
 
@@ -83,7 +83,7 @@ struct Peers {
 /// effects. [`Engine::poll`] does the work. The node must call it after them, before it sleeps. The rest are queries.
 pub struct Engine {
     id: NodeId,
-    settings: Settings,
+    settings: EngineSettings,
     pub(super) raw: RawNode<LogView>,
     applier: Applier,
     calls: Calls,
@@ -251,10 +251,10 @@ impl Engine {
                     self.applier.pass(index);
                     self.calls.proposals.term_began(entry.term);
                 }
-                Some(EntryType::EntryNormal) if Kind::Membership.is_of(&entry.data) => {
+                Some(EntryType::EntryNormal) if CommandKind::Membership.is_of(&entry.data) => {
                     self.apply_change(index, entry.data, None)?;
                 }
-                Some(EntryType::EntryNormal) if Kind::of(&entry.data).is_some_and(Kind::is_engines) => {
+                Some(EntryType::EntryNormal) if CommandKind::of(&entry.data).is_some_and(CommandKind::is_engines) => {
                     self.apply_engines(index, entry.data)?;
                 }
                 Some(EntryType::EntryNormal) => {
@@ -368,7 +368,7 @@ impl Engine {
         if after >= end {
             return Ok(Ok((Vec::new(), after)));
         }
-        self.applier.state.read_again(self.raw.store(), after, end, max_bytes, Kind::is_applications).map(Ok)
+        self.applier.state.read_again(self.raw.store(), after, end, max_bytes, CommandKind::is_applications).map(Ok)
     }
 
     /// How many of the next ticks only advance counters, unless an event comes. The node may sleep through them if it

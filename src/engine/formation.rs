@@ -30,7 +30,7 @@ pub type Identities = BTreeMap<NodeId, Identity>;
 
 /// A node's stage in forming the cluster, which is durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Stage {
+pub enum FormationStage {
     /// The node has yet to connect to some founders.
     #[default]
     Unformed,
@@ -40,21 +40,21 @@ pub enum Stage {
     Formed(Identities),
 }
 
-impl Stage {
+impl FormationStage {
     /// The stored set.
     pub fn identities(&self) -> Option<&Identities> {
         match self {
-            Stage::Unformed => None,
-            Stage::Prepared(identities) | Stage::Formed(identities) => Some(identities),
+            FormationStage::Unformed => None,
+            FormationStage::Prepared(identities) | FormationStage::Formed(identities) => Some(identities),
         }
     }
 
     /// Encodes it for the network or the disk: a number for the stage, and the stored set.
     pub fn encode(&self) -> (u32, BTreeMap<NodeId, Vec<u8>>) {
         let number = match self {
-            Stage::Unformed => 0,
-            Stage::Prepared(_) => 1,
-            Stage::Formed(_) => 2,
+            FormationStage::Unformed => 0,
+            FormationStage::Prepared(_) => 1,
+            FormationStage::Formed(_) => 2,
         };
         let identities = self.identities().into_iter().flatten();
         (number, identities.map(|(id, identity)| (*id, identity.to_le_bytes().to_vec())).collect())
@@ -65,9 +65,9 @@ impl Stage {
         let identities = identities.into_iter().map(|(id, bytes)| Some((id, decode_identity(bytes)?)));
         let identities = identities.collect::<Option<Identities>>()?;
         match number {
-            0 => Some(Stage::Unformed),
-            1 => Some(Stage::Prepared(identities)),
-            2 => Some(Stage::Formed(identities)),
+            0 => Some(FormationStage::Unformed),
+            1 => Some(FormationStage::Prepared(identities)),
+            2 => Some(FormationStage::Formed(identities)),
             _ => None,
         }
     }
@@ -86,7 +86,7 @@ pub struct Report {
     /// The members, as configured: see [`Formation::members_text`].
     pub members: String,
     /// The sender's stage.
-    pub stage: Stage,
+    pub stage: FormationStage,
     /// The members that a formed sender knows.
     pub membership: Option<Membership>,
     /// The sender is a voter: see [`Formation::check`].
@@ -111,8 +111,8 @@ struct WireReport {
 
 impl Report {
     /// The report of a node whose cluster still has its founders as members.
-    pub fn new(identity: Identity, members: String, stage: Stage) -> Self {
-        let membership = matches!(stage, Stage::Formed(_)).then(|| founded(&stage));
+    pub fn new(identity: Identity, members: String, stage: FormationStage) -> Self {
+        let membership = matches!(stage, FormationStage::Formed(_)).then(|| founded(&stage));
         Self { identity, members, stage, membership, votes: true }
     }
 
@@ -133,13 +133,13 @@ impl Report {
     /// Decodes [`Self::encode`]; `None` if it is invalid or of a later format.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let report: WireReport = prost::Message::decode(bytes).ok()?;
-        let stage = Stage::decode(report.stage, report.identities)?;
+        let stage = FormationStage::decode(report.stage, report.identities)?;
         let membership = match report.membership {
             None => None,
             Some(membership) => Some(Membership::from_stored(membership)?),
         };
         // Only formed nodes know the members, and they always send them.
-        if membership.is_some() != matches!(stage, Stage::Formed(_)) {
+        if membership.is_some() != matches!(stage, FormationStage::Formed(_)) {
             return None;
         }
         let (identity, votes) = (decode_identity(report.identity)?, report.votes);
@@ -206,7 +206,7 @@ pub struct Formation {
     members: BTreeMap<NodeId, String>,
     /// The same as text.
     listed: String,
-    stage: Stage,
+    stage: FormationStage,
     /// The members of a formed cluster.
     membership: Membership,
     /// This node is a voter.
@@ -216,7 +216,7 @@ pub struct Formation {
 
 impl Formation {
     /// Continues from a stored stage.
-    pub fn new(id: NodeId, identity: Identity, members: BTreeMap<NodeId, String>, stage: Stage) -> Self {
+    pub fn new(id: NodeId, identity: Identity, members: BTreeMap<NodeId, String>, stage: FormationStage) -> Self {
         let (membership, reports) = (founded(&stage), BTreeMap::new());
         let votes = membership.members.contains_key(&id);
         let listed = Self::members_text(&members);
@@ -232,7 +232,7 @@ impl Formation {
 
     /// The report for peers. It lacks the members' metadata, with which it could be longer than a handshake may be.
     pub fn report(&self) -> Report {
-        let is_formed = matches!(self.stage, Stage::Formed(_));
+        let is_formed = matches!(self.stage, FormationStage::Formed(_));
         Report {
             identity: self.identity,
             members: self.listed.clone(),
@@ -254,7 +254,7 @@ impl Formation {
 
     /// Ids of all peers.
     pub fn others(&self) -> Vec<NodeId> {
-        let is_formed = matches!(self.stage, Stage::Formed(_));
+        let is_formed = matches!(self.stage, FormationStage::Formed(_));
         let members = self.membership.members.keys().filter(|_| is_formed);
         let listed = self.members.keys().filter(|_| !is_formed);
         members.chain(listed).copied().filter(|id| *id != self.id).collect()
@@ -266,22 +266,22 @@ impl Formation {
     }
 
     /// This node's stage.
-    pub fn stage(&self) -> &Stage {
+    pub fn stage(&self) -> &FormationStage {
         &self.stage
     }
 
     /// All founders have stored the same identities, so this node may act.
     pub fn is_formed(&self) -> bool {
-        matches!(self.stage, Stage::Formed(_)) || mutants::on(Mutant::UnformedTakesPart)
+        matches!(self.stage, FormationStage::Formed(_)) || mutants::on(Mutant::UnformedTakesPart)
     }
 
     /// Founders that this node waits for: they have not connected, or have not stored the identities.
     pub fn missing(&self) -> Vec<NodeId> {
         let is_missing = |id: &NodeId| match (&self.stage, self.reports.get(id)) {
-            (Stage::Formed(_), _) => false,
+            (FormationStage::Formed(_), _) => false,
             (_, None) => true,
-            (Stage::Unformed, Some(_)) => false,
-            (Stage::Prepared(_), Some(report)) => report.stage == Stage::Unformed,
+            (FormationStage::Unformed, Some(_)) => false,
+            (FormationStage::Prepared(_), Some(report)) => report.stage == FormationStage::Unformed,
         };
         self.members.keys().copied().filter(is_missing).collect()
     }
@@ -295,19 +295,19 @@ impl Formation {
             self.check_own(peer, theirs).map_err(|mismatch| mismatch.of(report.votes || !self.is_formed()))?;
         }
         match (&self.stage, &report.stage) {
-            (Stage::Formed(_), _) => {
+            (FormationStage::Formed(_), _) => {
                 self.check_peer(peer, report).map_err(|mismatch| mismatch.of(self.votes || !is_formed(report)))
             }
             // A member that was added later, and knows this node, is of the same cluster.
-            (Stage::Prepared(stored), Stage::Formed(_)) if !stored.contains_key(&peer) => Ok(()),
-            (Stage::Prepared(stored), _) => Self::check_identity(stored, peer, report.identity),
-            (Stage::Unformed, Stage::Formed(_)) => Ok(()),
-            (Stage::Unformed, _) if !self.members.contains_key(&peer) => Err(Mismatch::NotAMember(peer)),
-            (Stage::Unformed, _) => Ok(()),
+            (FormationStage::Prepared(stored), FormationStage::Formed(_)) if !stored.contains_key(&peer) => Ok(()),
+            (FormationStage::Prepared(stored), _) => Self::check_identity(stored, peer, report.identity),
+            (FormationStage::Unformed, FormationStage::Formed(_)) => Ok(()),
+            (FormationStage::Unformed, _) if !self.members.contains_key(&peer) => Err(Mismatch::NotAMember(peer)),
+            (FormationStage::Unformed, _) => Ok(()),
         }?;
-        if let Stage::Prepared(theirs) = &report.stage {
+        if let FormationStage::Prepared(theirs) = &report.stage {
             // A formed node may have been added later, and is not in the founders' set then.
-            if !matches!(self.stage, Stage::Formed(_)) {
+            if !matches!(self.stage, FormationStage::Formed(_)) {
                 Self::check_identity(theirs, self.id, self.identity)?;
             }
         }
@@ -316,7 +316,7 @@ impl Formation {
                 return Err(Mismatch::Apart);
             }
         }
-        let formed_here_or_there = self.is_formed() || matches!(report.stage, Stage::Formed(_));
+        let formed_here_or_there = self.is_formed() || matches!(report.stage, FormationStage::Formed(_));
         if !formed_here_or_there && self.listed != report.members {
             return Err(Mismatch::Members { here: self.listed.clone(), there: report.members.clone() });
         }
@@ -341,7 +341,7 @@ impl Formation {
             Some(_) => return Err(Mismatch::Identity(me)),
             None => {}
         }
-        if !matches!(self.stage, Stage::Formed(_)) {
+        if !matches!(self.stage, FormationStage::Formed(_)) {
             return Err(if theirs.retired.contains(me) { Mismatch::Removed(me) } else { Mismatch::NotAMember(me) });
         }
         let ours = &self.membership;
@@ -392,7 +392,7 @@ impl Formation {
 
     /// Takes in a peer's report. Returns the next stage, if there is one. When that is durable, [`Self::stored`] makes
     /// it this node's stage, and only then is it sent to peers.
-    pub fn handle_report(&mut self, peer: NodeId, report: Report) -> Result<Option<Stage>, Mismatch> {
+    pub fn handle_report(&mut self, peer: NodeId, report: Report) -> Result<Option<FormationStage>, Mismatch> {
         self.check(peer, &report)?;
         self.reports.insert(peer, report);
         Ok(self.next_stage())
@@ -400,13 +400,13 @@ impl Formation {
 
     /// The connection to a peer has ended. If it has stored nothing, it may return with another data directory.
     pub fn forget(&mut self, peer: NodeId) {
-        if self.reports.get(&peer).is_some_and(|report| report.stage == Stage::Unformed) {
+        if self.reports.get(&peer).is_some_and(|report| report.stage == FormationStage::Unformed) {
             self.reports.remove(&peer);
         }
     }
 
     /// The next stage, if the reports allow it.
-    pub fn next_stage(&self) -> Option<Stage> {
+    pub fn next_stage(&self) -> Option<FormationStage> {
         let reports = || self.members.keys().filter_map(|id| self.reports.get(id));
         // A formed peer knows this node as a member, with this data directory.
         let confirmed = self.reports.values().find_map(|report| {
@@ -414,20 +414,20 @@ impl Formation {
             (own.identity == self.identity).then(|| report.stage.identities().cloned()).flatten()
         });
         match &self.stage {
-            Stage::Formed(_) => None,
-            _ if confirmed.is_some() => confirmed.map(Stage::Formed),
-            Stage::Prepared(stored) => {
+            FormationStage::Formed(_) => None,
+            _ if confirmed.is_some() => confirmed.map(FormationStage::Formed),
+            FormationStage::Prepared(stored) => {
                 let all_stored = reports().filter(|report| report.stage.identities() == Some(stored)).count();
-                let any_formed = reports().any(|report| report.stage == Stage::Formed(stored.clone()));
-                (all_stored == self.members.len() || any_formed).then(|| Stage::Formed(stored.clone()))
+                let any_formed = reports().any(|report| report.stage == FormationStage::Formed(stored.clone()));
+                (all_stored == self.members.len() || any_formed).then(|| FormationStage::Formed(stored.clone()))
             }
             // There is a cluster that this node will join, so it does not found another.
-            Stage::Unformed if self.reports.values().any(|report| report.membership.is_some()) => None,
-            Stage::Unformed => {
+            FormationStage::Unformed if self.reports.values().any(|report| report.membership.is_some()) => None,
+            FormationStage::Unformed => {
                 // A peer that has stored a set has connected to all founders. `check` has made sure that this node is
                 // in the set.
                 if let Some(stored) = reports().find_map(|report| report.stage.identities()) {
-                    return Some(Stage::Prepared(stored.clone()));
+                    return Some(FormationStage::Prepared(stored.clone()));
                 }
                 let identities: Identities = self
                     .members
@@ -436,15 +436,15 @@ impl Formation {
                     .collect();
                 let all = identities.len() == self.members.len();
                 if all && mutants::on(Mutant::FormInOneStep) {
-                    return Some(Stage::Formed(identities));
+                    return Some(FormationStage::Formed(identities));
                 }
-                all.then_some(Stage::Prepared(identities))
+                all.then_some(FormationStage::Prepared(identities))
             }
         }
     }
 
     /// `stage` is durable. Returns the next one, if the reports allow it.
-    pub fn stored(&mut self, stage: Stage) -> Option<Stage> {
+    pub fn stored(&mut self, stage: FormationStage) -> Option<FormationStage> {
         self.membership = founded(&stage);
         self.votes = self.membership.members.contains_key(&self.id);
         self.stage = stage;
@@ -454,11 +454,11 @@ impl Formation {
 }
 
 fn is_formed(report: &Report) -> bool {
-    matches!(report.stage, Stage::Formed(_))
+    matches!(report.stage, FormationStage::Formed(_))
 }
 
 /// The members of a cluster without any change since it was formed.
-fn founded(stage: &Stage) -> Membership {
+fn founded(stage: &FormationStage) -> Membership {
     let identities = stage.identities().cloned().unwrap_or_default();
     Membership::founded(&identities.keys().copied().collect::<Vec<_>>(), &identities)
 }

@@ -30,7 +30,7 @@ pub fn check_texts(kind: &str, name: &str) -> Result<(), String> {
 
 /// A change of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum TableAction {
     /// Create the group of this kind and name, unless it exists.
     Create {
         /// The kind.
@@ -64,7 +64,7 @@ pub enum Action {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct WireAction {
+struct WireTableAction {
     #[prost(uint32, tag = "1")]
     verb: u32,
     #[prost(string, tag = "2")]
@@ -88,23 +88,25 @@ const SETTLE: u32 = 5;
 const ABSENT: u32 = 6;
 const RETURNED: u32 = 7;
 
-impl Action {
+impl TableAction {
     /// Encodes it for a command's payload.
     pub fn encode(&self) -> Vec<u8> {
         let action = match self.clone() {
             Self::Create { kind, name, replicas } => {
                 let verb = if replicas == 0 { CREATE } else { PLACE };
-                WireAction { verb, kind, name, replicas, ..Default::default() }
+                WireTableAction { verb, kind, name, replicas, ..Default::default() }
             }
-            Self::Remove { group } => WireAction { verb: REMOVE, group, ..Default::default() },
-            Self::RemoveNamed { kind, name } => WireAction { verb: REMOVE_NAMED, kind, name, ..Default::default() },
+            Self::Remove { group } => WireTableAction { verb: REMOVE, group, ..Default::default() },
+            Self::RemoveNamed { kind, name } => {
+                WireTableAction { verb: REMOVE_NAMED, kind, name, ..Default::default() }
+            }
             Self::Settle(groups) => {
                 let settled = groups.into_iter().flat_map(|(group, version)| [group, version]).collect();
-                WireAction { verb: SETTLE, settled, ..Default::default() }
+                WireTableAction { verb: SETTLE, settled, ..Default::default() }
             }
             Self::Absent { node, is_absent } => {
                 let verb = if is_absent { ABSENT } else { RETURNED };
-                WireAction { verb, group: node, ..Default::default() }
+                WireTableAction { verb, group: node, ..Default::default() }
             }
         };
         action.encode_to_vec()
@@ -112,7 +114,7 @@ impl Action {
 
     /// Decodes [`Self::encode`]; `None` if it is invalid in this build.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let WireAction { verb, kind, name, group, replicas, settled } = WireAction::decode(bytes).ok()?;
+        let WireTableAction { verb, kind, name, group, replicas, settled } = WireTableAction::decode(bytes).ok()?;
         match verb {
             CREATE => Some(Self::Create { kind, name, replicas: 0 }),
             PLACE if replicas > 0 => Some(Self::Create { kind, name, replicas }),
@@ -508,13 +510,14 @@ mod tests {
         other.remove(7);
         create_everywhere(&mut other, 11, room("cellar"));
         assert_eq!(table.difference(&other), [7, 11]);
-        let create = |replicas| Action::Create { kind: "a".into(), name: "b".into(), replicas };
-        let absent = |is_absent| Action::Absent { node: 7, is_absent };
-        let removals = [Action::Remove { group: 3 }, Action::RemoveNamed { kind: "a".into(), name: "b".into() }];
-        let others = [create(0), create(3), Action::Settle(vec![(3, 4), (5, 6)]), absent(true), absent(false)];
+        let create = |replicas| TableAction::Create { kind: "a".into(), name: "b".into(), replicas };
+        let absent = |is_absent| TableAction::Absent { node: 7, is_absent };
+        let removals =
+            [TableAction::Remove { group: 3 }, TableAction::RemoveNamed { kind: "a".into(), name: "b".into() }];
+        let others = [create(0), create(3), TableAction::Settle(vec![(3, 4), (5, 6)]), absent(true), absent(false)];
         for action in removals.into_iter().chain(others) {
-            assert_eq!(Action::decode(&action.encode()), Some(action));
+            assert_eq!(TableAction::decode(&action.encode()), Some(action));
         }
-        assert_eq!(Action::decode(b"\xff"), None);
+        assert_eq!(TableAction::decode(b"\xff"), None);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::changes::Changes;
 use super::commit_broadcast::CommitBroadcast;
 use super::time::Stamper;
-use super::{NodeId, Settings};
+use super::{EngineSettings, NodeId};
 
 /// Begins empty with each leadership. When that ends, nodes send their commands that were not appended to the next
 /// leader.
@@ -33,7 +33,7 @@ pub struct TimeEntry {
 }
 
 impl LeaderState {
-    pub fn new(settings: &Settings) -> Self {
+    pub fn new(settings: &EngineSettings) -> Self {
         Self {
             stamper: Stamper::default(),
             time_entry: None,

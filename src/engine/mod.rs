@@ -56,7 +56,9 @@ use raft::eraftpb::Message;
 pub use self::admission::Refused;
 pub use self::application_queue::{AppliedBatch, HandOut, Marker};
 pub use self::calls::Waiter as Reader;
-pub use self::core::{lets_rest, preferred_leader, Engine, EngineStatus, Opening, PeerProgress, Settings, Volume};
+pub use self::core::{
+    lets_rest, preferred_leader, Engine, EngineSettings, EngineStatus, Opening, PeerProgress, Volume,
+};
 #[cfg(feature = "sim")]
 pub use self::core::{Cursors, Follower, Sizes};
 pub use self::persist::Persist;

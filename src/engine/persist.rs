@@ -53,7 +53,7 @@ impl Persist {
 }
 
 #[derive(Debug)]
-struct Slot {
+struct PendingReady {
     number: u64,
     is_durable: bool,
     messages: Vec<Message>,
@@ -62,7 +62,7 @@ struct Slot {
 /// Readies that are not confirmed, oldest first.
 #[derive(Debug, Default)]
 pub struct PersistQueue {
-    slots: VecDeque<Slot>,
+    slots: VecDeque<PendingReady>,
 }
 
 impl PersistQueue {
@@ -70,7 +70,7 @@ impl PersistQueue {
     /// durable.
     pub fn push(&mut self, number: u64, writes: bool, messages: Vec<Message>) {
         let is_durable = !writes || mutants::on(Mutant::AcknowledgeBeforeFsync);
-        self.slots.push_back(Slot { number, is_durable, messages });
+        self.slots.push_back(PendingReady { number, is_durable, messages });
     }
 
     /// The data of this Ready, and of all before it, is durable.

@@ -4,8 +4,8 @@
 use prost::Message;
 use raft::eraftpb::{ConfState, Entry, EntryType};
 
-use super::clients::{Clients, StoredClient};
-use super::command::{Command, Kind};
+use super::clients::{ClientSessions, StoredClient};
+use super::command::{Command, CommandKind};
 use super::coordination::{Coordination, StoredCoordination};
 use super::group_table::{GroupTable, StoredGroup};
 use super::keys::{Keys, StoredKeys};
@@ -50,7 +50,7 @@ pub struct Replicated {
     /// Locks, and the ticks of timers.
     pub coordination: Coordination,
     /// Sessions of clients.
-    pub clients: Clients,
+    pub clients: ClientSessions,
     /// Keys of commands that were applied.
     pub keys: Keys,
     /// The groups besides the first one. Only the first group has them.
@@ -144,7 +144,7 @@ impl Replicated {
         };
         let coordination = stored.coordination.map(Coordination::from_stored);
         let coordination = coordination.unwrap_or(Some(Coordination::default())).ok_or(MetaError::Damaged)?;
-        let clients = Clients::from_stored(stored.clients).ok_or(MetaError::Damaged)?;
+        let clients = ClientSessions::from_stored(stored.clients).ok_or(MetaError::Damaged)?;
         let keys = Keys::from_stored(stored.keys).ok_or(MetaError::Damaged)?;
         let groups = GroupTable::from_stored(stored.groups, stored.absent).ok_or(MetaError::Damaged)?;
         let (index, timestamp_ns, skipped) = (0, stored.timestamp_ns, stored.skipped);
@@ -159,13 +159,13 @@ impl Replicated {
         after: u64,
         end: u64,
         max_bytes: u64,
-        is_wanted: impl Fn(Kind) -> bool,
+        is_wanted: impl Fn(CommandKind) -> bool,
     ) -> Result<(Vec<Applied>, u64), Fault> {
         let entries = log.read(after + 1, end + 1, max_bytes)?;
         let through = entries.last().map_or(after, |last| last.index);
         let is_command = |entry: &Entry| {
             let is_normal = entry.entry_type == EntryType::EntryNormal as i32;
-            is_normal && Kind::of(&entry.data).is_some_and(&is_wanted)
+            is_normal && CommandKind::of(&entry.data).is_some_and(&is_wanted)
         };
         let commands = entries.into_iter().filter(is_command);
         let applied = commands
@@ -209,7 +209,7 @@ pub(super) fn is_sound(conf: &ConfState) -> bool {
 mod tests {
     use super::*;
     use crate::engine::command::Key;
-    use crate::engine::coordination::{Action, LogPosition};
+    use crate::engine::coordination::{CoordinationAction, LogPosition};
     use crate::engine::group_table::Group;
 
     fn conf(voters: &[u64], learners: &[u64], outgoing: &[u64], next: &[u64]) -> ConfState {
@@ -235,9 +235,15 @@ mod tests {
         let conf_state = conf(&[1, 2, 4], &[5], &[1, 2, 3], &[3]);
         let membership = Membership::founded(&[1, 2, 4], &[(2, 7)].into());
         let mut coordination = Coordination::default();
-        let acquire = Action::Acquire { claim: 8, name: "lock".into(), permits: 1, ttl_ns: 99, note: "import".into() };
+        let acquire = CoordinationAction::Acquire {
+            claim: 8,
+            name: "lock".into(),
+            permits: 1,
+            ttl_ns: 99,
+            note: "import".into(),
+        };
         coordination.apply(LogPosition { index: 7, ..Default::default() }, &Command::new(b"").header(), acquire);
-        let mut clients = Clients::default();
+        let mut clients = ClientSessions::default();
         assert!(clients.open(7, 99, 5).is_some());
         let mut keys = Keys::default();
         keys.remember(&Key { digest: 6, ttl_ns: 9 }, 77);

@@ -225,11 +225,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::engine::command::Kind;
+    use crate::engine::command::CommandKind;
 
     fn header(boot: u64, number: u64, floor: u64) -> Header {
         Header {
-            kind: Kind::Application,
+            kind: CommandKind::Application,
             origin: 1,
             boot,
             number,

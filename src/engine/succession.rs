@@ -25,7 +25,7 @@ const LONGEST_NS: u64 = 3_600_000_000_000;
 
 /// State of a follower without a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum SuccessionStage {
     /// The election timeout decides.
     Idle,
     /// It draws the next pause.
@@ -40,7 +40,7 @@ pub struct Succession {
     rng: Rng,
     /// Between the first attempts of two followers.
     pause_ns: u64,
-    stage: Stage,
+    stage: SuccessionStage,
     /// How many other followers have their turn before this one.
     earlier: u64,
     attempts: u32,
@@ -52,47 +52,47 @@ impl Succession {
     pub fn new(seed: u64, election_timeout_ns: u64) -> Self {
         let pause_ns = election_timeout_ns.min(LONGEST_NS) / PART;
         let rng = Rng::with_seed(seed ^ 0x5eed);
-        Self { rng, pause_ns, stage: Stage::Idle, earlier: 0, attempts: 0, has_rival: false }
+        Self { rng, pause_ns, stage: SuccessionStage::Idle, earlier: 0, attempts: 0, has_rival: false }
     }
 
     /// The leader's process has ended, and `earlier` other followers have their turn before this one.
     pub fn begin(&mut self, earlier: u64) {
-        (self.stage, self.earlier, self.attempts, self.has_rival) = (Stage::Draws, earlier, 0, false);
+        (self.stage, self.earlier, self.attempts, self.has_rival) = (SuccessionStage::Draws, earlier, 0, false);
     }
 
     pub fn end(&mut self) {
-        self.stage = Stage::Idle;
+        self.stage = SuccessionStage::Idle;
     }
 
     /// Another candidate that can win asks for this node's vote.
     pub fn give_way(&mut self) {
-        if self.stage != Stage::Idle {
-            (self.stage, self.has_rival) = (Stage::Draws, true);
+        if self.stage != SuccessionStage::Idle {
+            (self.stage, self.has_rival) = (SuccessionStage::Draws, true);
         }
     }
 
     /// A candidate that lacks entries of this node asks for its vote, and cannot win: its turn is over.
     pub fn move_up(&mut self) {
         match &mut self.stage {
-            Stage::Idle => {}
-            Stage::Draws => self.earlier = self.earlier.saturating_sub(1),
-            Stage::Pauses { until_ns } => *until_ns = until_ns.saturating_sub(self.pause_ns),
+            SuccessionStage::Idle => {}
+            SuccessionStage::Draws => self.earlier = self.earlier.saturating_sub(1),
+            SuccessionStage::Pauses { until_ns } => *until_ns = until_ns.saturating_sub(self.pause_ns),
         }
     }
 
     pub fn attempted(&mut self) {
         self.attempts += 1;
-        self.stage = if self.attempts < ATTEMPTS_MAX { Stage::Draws } else { Stage::Idle };
+        self.stage = if self.attempts < ATTEMPTS_MAX { SuccessionStage::Draws } else { SuccessionStage::Idle };
     }
 
     /// The pause is over, but the node cannot campaign yet.
     pub fn look_again(&mut self, now_ns: u64) {
-        self.stage = Stage::Pauses { until_ns: now_ns.saturating_add(LOOKS_AGAIN_NS) };
+        self.stage = SuccessionStage::Pauses { until_ns: now_ns.saturating_add(LOOKS_AGAIN_NS) };
     }
 
     /// Whether this node is to campaign now.
     pub fn is_due(&mut self, now_ns: u64) -> bool {
-        if self.stage == Stage::Draws {
+        if self.stage == SuccessionStage::Draws {
             // A candidate that this node votes for gets more time than one that has to ask again.
             let pause_ns = match self.attempts.max(2 * u32::from(self.has_rival)) {
                 0 => self.pause_ns.saturating_mul(self.earlier),
@@ -101,7 +101,7 @@ impl Succession {
                     least_ns.saturating_mul(self.earlier + 1).saturating_add(self.rng.u64(0..=least_ns / 2))
                 }
             };
-            self.stage = Stage::Pauses { until_ns: now_ns.saturating_add(pause_ns) };
+            self.stage = SuccessionStage::Pauses { until_ns: now_ns.saturating_add(pause_ns) };
         }
         self.due_ns() <= now_ns
     }
@@ -109,8 +109,8 @@ impl Succession {
     /// When [`Self::is_due`] becomes true, or `u64::MAX`.
     pub fn due_ns(&self) -> u64 {
         match self.stage {
-            Stage::Pauses { until_ns } => until_ns,
-            Stage::Idle | Stage::Draws => u64::MAX,
+            SuccessionStage::Pauses { until_ns } => until_ns,
+            SuccessionStage::Idle | SuccessionStage::Draws => u64::MAX,
         }
     }
 }

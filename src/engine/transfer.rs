@@ -10,13 +10,13 @@ use std::collections::BTreeSet;
 
 use raft::{ProgressState, RawNode, StateRole};
 
-use super::calls::{Waiter, Waiting};
+use super::calls::{Waiter, WaitingCalls};
 use super::log_view::LogView;
 use super::{CallEnd, Effect, Failure, NodeId, Token};
 use crate::mutants::{self, Mutant};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Stage {
+enum TransferStage {
     /// No transfer is wanted.
     #[default]
     Idle,
@@ -30,7 +30,7 @@ enum Stage {
 #[derive(Debug, Default)]
 pub struct Transfers {
     id: NodeId,
-    stage: Stage,
+    stage: TransferStage,
     /// The target that a call names. Otherwise it is the voter with the longest log.
     wanted: Option<NodeId>,
     /// The commit index at the last tick.
@@ -69,8 +69,8 @@ impl Transfers {
             return Some(Effect::Ended(token, CallEnd::Transferred(self.id)));
         }
         self.wanted = self.wanted.or(to);
-        if self.stage == Stage::Idle {
-            self.stage = Stage::Waiting { term: raw.raft.term };
+        if self.stage == TransferStage::Idle {
+            self.stage = TransferStage::Waiting { term: raw.raft.term };
         }
         None
     }
@@ -91,8 +91,8 @@ impl Transfers {
                     return Ok(());
                 }
                 let under_way = match self.stage {
-                    Stage::Started { to, .. } => Some(to),
-                    Stage::Idle | Stage::Waiting { .. } => self.wanted,
+                    TransferStage::Started { to, .. } => Some(to),
+                    TransferStage::Idle | TransferStage::Waiting { .. } => self.wanted,
                 };
                 match under_way.filter(|other| *other != to) {
                     Some(other) => Err(format!("leadership is on its way to node {other}: wait for the end of that")),
@@ -119,12 +119,12 @@ impl Transfers {
     }
 
     /// This node, if it leads, transfers leadership to one of `voters`. Without voters, that is cancelled.
-    pub fn transfer_away(&mut self, voters: BTreeSet<NodeId>, calls: &Waiting<()>) {
+    pub fn transfer_away(&mut self, voters: BTreeSet<NodeId>, calls: &WaitingCalls<()>) {
         let is_off = voters.is_empty() && !self.aside.is_empty();
         self.aside = voters;
         if is_off && calls.is_empty() && self.leaves_until.is_none() {
-            if let Stage::Waiting { .. } = self.stage {
-                self.stage = Stage::Idle;
+            if let TransferStage::Waiting { .. } = self.stage {
+                self.stage = TransferStage::Idle;
             }
         }
     }
@@ -136,10 +136,10 @@ impl Transfers {
 
     /// The connection to `peer` has ended or changed: the message of raft-rs that starts its election may be lost.
     pub fn route_lost(&mut self, raw: &mut RawNode<LogView>, peer: NodeId) {
-        if let Stage::Started { term, to } = self.stage {
+        if let TransferStage::Started { term, to } = self.stage {
             if to == peer && leads(raw, term) {
                 raw.raft.abort_leader_transfer();
-                self.stage = Stage::Waiting { term };
+                self.stage = TransferStage::Waiting { term };
             }
         }
     }
@@ -149,11 +149,11 @@ impl Transfers {
         &mut self,
         raw: &mut RawNode<LogView>,
         routes: &BTreeSet<NodeId>,
-        calls: &mut Waiting<()>,
+        calls: &mut WaitingCalls<()>,
         effects: &mut Vec<Effect>,
     ) {
         if let Some(over) = self.over(raw, routes, calls) {
-            self.stage = Stage::Idle;
+            self.stage = TransferStage::Idle;
             self.wanted = None;
             effects.extend(calls.take_all().into_iter().map(|(Waiter { token, .. }, ())| match &over {
                 Ok(leader) => Effect::Ended(token, CallEnd::Transferred(*leader)),
@@ -163,17 +163,17 @@ impl Transfers {
         let raft = &raw.raft;
         let is_leader = raft.state == StateRole::Leader;
         let leaves = self.leaves_until.is_some() || (!self.aside.is_empty() && self.aside_rest_ticks == 0);
-        let leaves = leaves && is_leader && self.stage == Stage::Idle;
+        let leaves = leaves && is_leader && self.stage == TransferStage::Idle;
         if leaves && self.has_target(raw, routes).is_ok() {
-            self.stage = Stage::Waiting { term: raw.raft.term };
+            self.stage = TransferStage::Waiting { term: raw.raft.term };
         }
-        if let Stage::Waiting { term } = self.stage {
+        if let TransferStage::Waiting { term } = self.stage {
             if let Some(to) = self.target(raw, routes).filter(|_| leads(raw, term)) {
                 raw.transfer_leader(to);
                 if !self.aside.is_empty() {
                     self.aside_rest_ticks = self.election_ticks;
                 }
-                self.stage = Stage::Started { term, to };
+                self.stage = TransferStage::Started { term, to };
             }
         }
     }
@@ -182,12 +182,12 @@ impl Transfers {
         &self,
         raw: &RawNode<LogView>,
         routes: &BTreeSet<NodeId>,
-        calls: &Waiting<()>,
+        calls: &WaitingCalls<()>,
     ) -> Option<Result<NodeId, String>> {
         let (term, to) = match self.stage {
-            Stage::Idle => return None,
-            Stage::Waiting { term } => (term, None),
-            Stage::Started { term, to } => (term, Some(to)),
+            TransferStage::Idle => return None,
+            TransferStage::Waiting { term } => (term, None),
+            TransferStage::Started { term, to } => (term, Some(to)),
         };
         let raft = &raw.raft;
         if !leads(raw, term) {
@@ -238,7 +238,7 @@ impl Transfers {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.stage == Stage::Idle
+        self.stage == TransferStage::Idle
     }
 
     /// When a closing node gives up the transfer, or `u64::MAX`.
@@ -251,7 +251,7 @@ impl Transfers {
         &mut self,
         raw: &mut RawNode<LogView>,
         now_ns: u64,
-        calls: &mut Waiting<()>,
+        calls: &mut WaitingCalls<()>,
         failed: &mut impl FnMut(Token, Failure),
     ) {
         if now_ns < calls.next_deadline_ns().min(self.leaves_until_ns()) {
@@ -269,24 +269,24 @@ impl Transfers {
         let last = raw.raft.raft_log.last_index();
         let matched = |to| raw.raft.prs().get(to).map_or(0, |progress| progress.matched);
         match (self.stage, self.named()) {
-            (Stage::Started { to, .. }, _) => format!("node {to} has not taken over yet"),
+            (TransferStage::Started { to, .. }, _) => format!("node {to} has not taken over yet"),
             (_, Some(to)) => format!("node {to} has entries through {} of {last} only", matched(to)),
             (_, None) => "no other voting member has caught up".into(),
         }
     }
 
     fn give_up(&mut self, raw: &mut RawNode<LogView>) {
-        if let Stage::Started { term, .. } = self.stage {
+        if let TransferStage::Started { term, .. } = self.stage {
             if leads(raw, term) {
                 raw.raft.abort_leader_transfer();
             }
         }
-        self.stage = Stage::Idle;
+        self.stage = TransferStage::Idle;
         self.wanted = None;
     }
 
     pub fn close(&mut self) {
-        self.stage = Stage::Idle;
+        self.stage = TransferStage::Idle;
     }
 }
 

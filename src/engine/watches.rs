@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::coordination::{ClaimAnswer, ClaimId, Coordination, Event, Holder};
+use super::coordination::{ClaimAnswer, ClaimId, Coordination, CoordinationEvent, Holder};
 use super::{NodeId, Token};
 
 #[derive(Debug, Default)]
@@ -58,10 +58,12 @@ impl Watches {
     }
 
     /// Takes the calls that `event` answers.
-    pub fn take(&mut self, table: &Coordination, event: &Event) -> Vec<Answered> {
+    pub fn take(&mut self, table: &Coordination, event: &CoordinationEvent) -> Vec<Answered> {
         let claim = match event {
-            Event::Holds(Holder { owner, claim, .. }) | Event::Gone(owner, claim) => (*owner, *claim),
-            Event::Holders(name) => return self.take_name(table, name),
+            CoordinationEvent::Holds(Holder { owner, claim, .. }) | CoordinationEvent::Gone(owner, claim) => {
+                (*owner, *claim)
+            }
+            CoordinationEvent::Holders(name) => return self.take_name(table, name),
         };
         let waiting = self.claims.remove(&claim).unwrap_or_default().into_iter();
         waiting.filter_map(|(token, until)| self.add_claim(table, token, claim, until)).collect()

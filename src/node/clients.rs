@@ -7,16 +7,16 @@ use std::time::Duration;
 use prost::Message;
 
 use super::output::ToClient;
-use super::{Moment, Output, Replica, Routes, Settings, APPLY_BYTES};
-use crate::engine::clients::{Action, CLIENTS_MAX};
-use crate::engine::command::{ClientHeader, Command, Kind, KEY_LEN};
+use super::{Moment, NodeSettings, Output, Replica, Routes, APPLY_BYTES};
+use crate::engine::clients::{SessionAction, CLIENTS_MAX};
+use crate::engine::command::{ClientHeader, Command, CommandKind, KEY_LEN};
 use crate::engine::{coordination, group_table, CallEnd, Failure, NodeId, Reader, Token, FIRST_GROUP};
 use crate::ids::CLIENT_TOKEN;
 use crate::measures::Limit;
 use crate::mutants::{self, Mutant};
 use crate::port::{ApplicationAnswer, Completion, ForClients, CLAIM_TEXT_BYTES_MAX};
 use crate::transport::client::answers::{encode_claims, encode_range};
-use crate::transport::client::messages::{Ask, Problem, Request, Requests};
+use crate::transport::client::messages::{ClientAsk, ClientRequest, Problem, Requests};
 
 /// The longest time to live of a client's session.
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -39,7 +39,7 @@ const INCOMPLETE: &str = "the node could not complete the call";
 
 /// What a node knows about the clients of one group.
 #[derive(Default)]
-pub(super) struct Clients {
+pub(super) struct HostedClients {
     /// The number of the last token.
     last_token: u64,
     /// Calls that the engine or the application is working on.
@@ -51,11 +51,11 @@ pub(super) struct Clients {
     renewed: Option<Duration>,
 }
 
-/// What [`Clients`] uses of its node.
+/// What [`HostedClients`] uses of its node.
 pub(super) struct ClientContext<'a> {
     pub host: NodeId,
     pub now: Moment,
-    pub settings: &'a Settings,
+    pub settings: &'a NodeSettings,
     pub replica: &'a mut Replica,
     pub outputs: &'a mut VecDeque<Output>,
     pub routes: &'a dyn Routes,
@@ -144,7 +144,7 @@ enum ClientCall {
     Query {
         connection: u64,
         call: u64,
-        kind: Kind,
+        kind: CommandKind,
         payload: Vec<u8>,
     },
 }
@@ -169,7 +169,7 @@ struct WaitingCall {
     answer: Option<coordination::ClaimAnswer>,
 }
 
-impl Clients {
+impl HostedClients {
     /// Returns the number of connected clients, and that of their pending calls.
     pub(super) fn counts(&self) -> (u64, u64) {
         (self.connected.len() as u64, (self.calls.len() + self.waiting.len()) as u64)
@@ -206,12 +206,14 @@ pub(super) fn is_clients(token: Token) -> bool {
     token & CLIENT_TOKEN == CLIENT_TOKEN
 }
 
-impl Clients {
+impl HostedClients {
     pub(super) fn take(&mut self, context: &mut ClientContext<'_>, connection: u64, requests: &Requests) {
         // Requests that the client's library sends by itself, such as renewals of locks, do not count as calls.
         let is_call = |request| match request {
-            Request::Propose { kind, .. } => kind != Kind::Coordination,
-            Request::Ask { ask, .. } => matches!(ask, Ask::Barrier | Ask::Range { .. } | Ask::Query { .. }),
+            ClientRequest::Propose { kind, .. } => kind != CommandKind::Coordination,
+            ClientRequest::Ask { ask, .. } => {
+                matches!(ask, ClientAsk::Barrier | ClientAsk::Range { .. } | ClientAsk::Query { .. })
+            }
             _ => false,
         };
         if let Some(client) = self.connected.get_mut(&connection).filter(|_| requests.iter().any(is_call)) {
@@ -219,33 +221,35 @@ impl Clients {
         }
         for request in requests.iter() {
             match request {
-                Request::Open { session, ttl_ns } => self.open(context, connection, session, ttl_ns),
+                ClientRequest::Open { session, ttl_ns } => self.open(context, connection, session, ttl_ns),
                 // `Node::take_client` has handled it.
-                Request::OpenGroup { .. } => {}
-                Request::AnsweredBelow(floor) => {
+                ClientRequest::OpenGroup { .. } => {}
+                ClientRequest::AnsweredBelow(floor) => {
                     if let Some(client) = self.connected.get_mut(&connection) {
                         client.floor = client.floor.max(floor);
                     }
                 }
-                Request::Propose { number, kind, payload } => {
+                ClientRequest::Propose { number, kind, payload } => {
                     self.propose_for(context, connection, number, kind, payload);
                 }
-                Request::Ask { call, timeout_ms, ask } => self.ask_for(context, connection, call, timeout_ms, ask),
-                Request::Cancel { call: forgotten } => self.forget_calls(context, |call| match call {
+                ClientRequest::Ask { call, timeout_ms, ask } => {
+                    self.ask_for(context, connection, call, timeout_ms, ask)
+                }
+                ClientRequest::Cancel { call: forgotten } => self.forget_calls(context, |call| match call {
                     ClientCall::Ask { connection: of, call } | ClientCall::Query { connection: of, call, .. } => {
                         (*of, *call) == (connection, forgotten)
                     }
                     _ => false,
                 }),
-                Request::Follow => {
+                ClientRequest::Follow => {
                     if let Some(client) = self.connected.get_mut(&connection) {
                         client.follows = Some(0);
                     }
                 }
-                Request::Close => {
+                ClientRequest::Close => {
                     let left = self.connected.remove(&connection);
                     if let Some(left) = left.filter(|client| client.session != 0 && client.owns_session) {
-                        self.propose_alone(context, &Action::Close { client: left.session });
+                        self.propose_alone(context, &SessionAction::Close { client: left.session });
                     }
                 }
             }
@@ -298,7 +302,7 @@ impl Clients {
         let token = self.begin(ClientCall::Open { connection });
         context.replica.engine.handle_proposal(
             token,
-            Command::of(Kind::Client, &Action::Open { ttl_ns }.encode()),
+            Command::of(CommandKind::Client, &SessionAction::Open { ttl_ns }.encode()),
             context.now.clock.boottime_ns.saturating_add(ttl_ns),
         );
     }
@@ -323,13 +327,13 @@ impl Clients {
         context.send(connection, ToClient::Expired);
     }
 
-    fn propose_alone(&mut self, context: &mut ClientContext<'_>, action: &Action) {
+    fn propose_alone(&mut self, context: &mut ClientContext<'_>, action: &SessionAction) {
         let token = self.next_token();
         // Without a leader, renewals would pile up.
-        let is_renewal = matches!(action, Action::Renew { .. });
+        let is_renewal = matches!(action, SessionAction::Renew { .. });
         let deadline_ns = context.now.clock.boottime_ns.saturating_add(RENEWAL_TIMEOUT_NS);
         let deadline_ns = if is_renewal { deadline_ns } else { u64::MAX };
-        context.replica.engine.handle_proposal(token, Command::of(Kind::Client, &action.encode()), deadline_ns);
+        context.replica.engine.handle_proposal(token, Command::of(CommandKind::Client, &action.encode()), deadline_ns);
     }
 
     /// Whether [`Self::tick`] has anything to propose.
@@ -356,7 +360,7 @@ impl Clients {
             let sessions = self.connected.values().map(|client| client.session);
             let clients = sessions.filter(|session| *session != 0).collect::<Vec<_>>();
             if !clients.is_empty() {
-                self.propose_alone(context, &Action::Renew { clients });
+                self.propose_alone(context, &SessionAction::Renew { clients });
             }
         }
     }
@@ -390,28 +394,35 @@ impl Clients {
         context: &mut ClientContext<'_>,
         connection: u64,
         number: u64,
-        kind: Kind,
+        kind: CommandKind,
         payload: &[u8],
     ) {
         let Some(client) = self.session_of(connection) else { return };
         let most = context.settings.tuning.max_entry_bytes;
-        let bytes = payload.len() - if kind == Kind::Keyed { KEY_LEN } else { 0 };
+        let bytes = payload.len() - if kind == CommandKind::Keyed { KEY_LEN } else { 0 };
         let mut filled = Vec::new();
         let refusal = if !context.routes.client_may_write(connection) {
             Some(
                 "the client's certificate is limited to reading: writing takes one that names aioraft:role:client"
                     .into(),
             )
-        } else if !matches!(kind, Kind::Application | Kind::Keyed | Kind::Object | Kind::Coordination | Kind::Group) {
+        } else if !matches!(
+            kind,
+            CommandKind::Application
+                | CommandKind::Keyed
+                | CommandKind::Object
+                | CommandKind::Coordination
+                | CommandKind::Group
+        ) {
             Some("clients cannot propose commands of this kind".to_owned())
         } else if bytes as u64 > most {
             context.put(Output::LimitReached(Limit::MaxEntryBytes));
             Some(format!("the command has {bytes} bytes, more than the node's Config.max_entry_bytes, {most}"))
-        } else if kind == Kind::Group && context.replica.group != FIRST_GROUP {
+        } else if kind == CommandKind::Group && context.replica.group != FIRST_GROUP {
             Some("only the first group knows which groups there are".to_owned())
-        } else if kind == Kind::Coordination {
+        } else if kind == CommandKind::Coordination {
             self.why_no_claim(context, client, payload)
-        } else if kind == Kind::Group {
+        } else if kind == CommandKind::Group {
             match change_of_groups(context.kinds, context.host, payload) {
                 Ok(action) => {
                     filled = action.encode();
@@ -426,7 +437,7 @@ impl Clients {
             return context.send(connection, ToClient::Refused { number, is_unsent: true, reason });
         }
         let floor = self.connected.get(&connection).map_or(0, |client| client.floor).min(number);
-        let is_measured = !matches!(kind, Kind::Coordination | Kind::Group);
+        let is_measured = !matches!(kind, CommandKind::Coordination | CommandKind::Group);
         let begun_ns = is_measured.then_some(context.now.clock.boottime_ns);
         let token = self.begin(ClientCall::Propose { connection, client, number, begun_ns });
         let payload = if filled.is_empty() { payload } else { &filled };
@@ -437,14 +448,14 @@ impl Clients {
     /// Returns why a command about locks is refused, if it is. A command that cannot be decoded must not reach the log:
     /// every node would stop at it.
     fn why_no_claim(&mut self, context: &mut ClientContext<'_>, client: NodeId, payload: &[u8]) -> Option<String> {
-        match coordination::Action::decode(payload) {
+        match coordination::CoordinationAction::decode(payload) {
             None => Some(format!("node {} does not know this request about a lock: upgrade it", context.host)),
-            Some(coordination::Action::Acquire { name, note, .. })
+            Some(coordination::CoordinationAction::Acquire { name, note, .. })
                 if name.len().max(note.len()) > CLAIM_TEXT_BYTES_MAX =>
             {
                 Some(format!("the name of a lock and its note have {CLAIM_TEXT_BYTES_MAX} bytes at most, each"))
             }
-            Some(coordination::Action::Acquire { .. })
+            Some(coordination::CoordinationAction::Acquire { .. })
                 if context.replica.engine.coordination().claims_of(client) >= LOCKS_MAX =>
             {
                 context.put(Output::LimitReached(Limit::ClientLocks));
@@ -455,29 +466,36 @@ impl Clients {
         }
     }
 
-    fn ask_for(&mut self, context: &mut ClientContext<'_>, connection: u64, call: u64, timeout_ms: u64, ask: Ask<'_>) {
+    fn ask_for(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        connection: u64,
+        call: u64,
+        timeout_ms: u64,
+        ask: ClientAsk<'_>,
+    ) {
         let deadline_ns = context.now.clock.boottime_ns.saturating_add(timeout_ms.saturating_mul(1_000_000));
         match ask {
-            Ask::Barrier => {
+            ClientAsk::Barrier => {
                 let token = self.begin(ClientCall::Ask { connection, call });
                 context.replica.engine.handle_read(Reader { token, deadline_ns });
             }
-            Ask::Range { after, max_bytes } => {
+            ClientAsk::Range { after, max_bytes } => {
                 match context.replica.engine.read_applied(after, max_bytes.min(APPLY_BYTES as u64)) {
                     Ok(range) => context.answer_call(connection, call, encode_range(&range)),
                     Err(fault) => context.fail_call(connection, call, Problem::Elsewhere, fault.to_string()),
                 }
             }
-            Ask::WatchClaim { claim, until } => {
+            ClientAsk::WatchClaim { claim, until } => {
                 let client = self.session_of(connection).unwrap_or(0);
                 let token = self.begin(ClientCall::Ask { connection, call });
                 context.replica.engine.handle_clients_claim_watch(token, client, claim, until);
             }
-            Ask::WatchHolders { name, seen } => {
+            ClientAsk::WatchHolders { name, seen } => {
                 let token = self.begin(ClientCall::Ask { connection, call });
                 context.replica.engine.handle_holders_watch(token, name.to_owned(), seen);
             }
-            Ask::Query { kind, is_stale, payload } => {
+            ClientAsk::Query { kind, is_stale, payload } => {
                 let payload = payload.to_vec();
                 if is_stale {
                     let token = self.begin(ClientCall::Ask { connection, call });
@@ -487,11 +505,11 @@ impl Clients {
                     context.replica.engine.handle_read(Reader { token, deadline_ns });
                 }
             }
-            Ask::Locks { most, name } => {
+            ClientAsk::Locks { most, name } => {
                 let locks = context.replica.locks_for_people(most, name);
                 context.answer_call(connection, call, locks.encode_to_vec());
             }
-            Ask::Status => context.put(Output::AnswerStatus { group: context.replica.group, connection, call }),
+            ClientAsk::Status => context.put(Output::AnswerStatus { group: context.replica.group, connection, call }),
         }
     }
 
@@ -525,7 +543,7 @@ impl Clients {
     fn close_unused(&mut self, context: &mut ClientContext<'_>, answer: &coordination::ClaimAnswer) {
         let coordination::ClaimAnswer::Session(session @ 1..) = *answer else { return };
         if !self.connected.values().any(|client| client.session == session) {
-            self.propose_alone(context, &Action::Close { client: session });
+            self.propose_alone(context, &SessionAction::Close { client: session });
         }
     }
 
@@ -664,15 +682,15 @@ fn change_of_groups(
     kinds: &BTreeMap<String, u64>,
     host: NodeId,
     payload: &[u8],
-) -> Result<group_table::Action, String> {
-    match group_table::Action::decode(payload) {
-        Some(group_table::Action::Create { kind, name, .. }) => {
+) -> Result<group_table::TableAction, String> {
+    match group_table::TableAction::decode(payload) {
+        Some(group_table::TableAction::Create { kind, name, .. }) => {
             group_table::check_texts(&kind, &name)?;
             let unknown = || format!("the program of node {host} has not called groups({kind:?}, ...)");
             let replicas = *kinds.get(&kind).ok_or_else(unknown)?;
-            Ok(group_table::Action::Create { kind, name, replicas })
+            Ok(group_table::TableAction::Create { kind, name, replicas })
         }
-        Some(removal @ group_table::Action::RemoveNamed { .. }) => Ok(removal),
+        Some(removal @ group_table::TableAction::RemoveNamed { .. }) => Ok(removal),
         _ => Err(format!("node {host} does not know this request about a group: upgrade it")),
     }
 }
@@ -703,14 +721,14 @@ mod tests {
     fn a_client_creates_groups_of_known_kinds_whose_names_are_not_too_long() {
         let kinds = BTreeMap::from([("rooms".to_owned(), 3)]);
         let create =
-            |kind: &str, name: String, replicas| group_table::Action::Create { kind: kind.into(), name, replicas };
-        let check = |action: group_table::Action| change_of_groups(&kinds, 1, &action.encode());
+            |kind: &str, name: String, replicas| group_table::TableAction::Create { kind: kind.into(), name, replicas };
+        let check = |action: group_table::TableAction| change_of_groups(&kinds, 1, &action.encode());
         assert_eq!(check(create("rooms", "x".repeat(255), 9)), Ok(create("rooms", "x".repeat(255), 3)));
         for wrong in
             [create("rooms", "x".repeat(256), 3), create("rooms", String::new(), 3), create("carts", "a".into(), 3)]
         {
             assert!(check(wrong).is_err());
         }
-        assert!(check(group_table::Action::Remove { group: 5 }).is_err());
+        assert!(check(group_table::TableAction::Remove { group: 5 }).is_err());
     }
 }

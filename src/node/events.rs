@@ -4,23 +4,23 @@ use raft::eraftpb::Message;
 
 use super::{Node, Output, Packet, Routes};
 use crate::engine::command::Command;
-use crate::engine::formation::{Report, Stage};
+use crate::engine::formation::{FormationStage, Report};
 use crate::engine::snapshot::Meta;
 use crate::engine::{lets_rest, GroupId, NodeId, Refused, Rejection, FIRST_GROUP};
 use crate::ids::{LED_GROUPS, WHOLE_LOG};
 use crate::node::peer_record::DiskClaim;
 use crate::port::Ended;
 use crate::storage::snapshot::{SnapshotFile, SnapshotName};
-use crate::transport::{Event, RefusalCode, Rejected, Source};
+use crate::transport::{NetworkEvent, RefusalCode, Rejected, Source};
 
 impl Node {
     /// Handles an event of the network. Requests of operators' tools are the driver's task, because they need the
     /// status.
-    pub fn handle(&mut self, event: Event, routes: &dyn Routes) {
+    pub fn handle(&mut self, event: NetworkEvent, routes: &dyn Routes) {
         self.has_news |= !event.is_routine();
         let formed = self.members.borrow().formation.is_formed();
         match event {
-            Event::Up { peer, hello, .. } => {
+            NetworkEvent::Up { peer, hello, .. } => {
                 self.gone.remove(&peer);
                 tracing::info!(node = self.id, peer, "connected to node {peer}");
                 self.replica.engine.handle_entry_limit(peer, hello.max_entry_bytes);
@@ -35,7 +35,7 @@ impl Node {
                 // The handshake may contain an earlier stage of forming the cluster than the present one.
                 self.send_reports(peer);
             }
-            Event::Routed { peer, lost, .. } => {
+            NetworkEvent::Routed { peer, lost, .. } => {
                 self.note_reached(peer, routes);
                 if lost {
                     self.replica.engine.handle_route(peer);
@@ -43,7 +43,7 @@ impl Node {
                     self.send_reports(peer);
                 }
             }
-            Event::Down { peer, reason, clean } => {
+            NetworkEvent::Down { peer, reason, clean } => {
                 if clean {
                     self.gone.insert(peer);
                     tracing::info!(node = self.id, peer, "node {peer} left: {reason}");
@@ -55,7 +55,7 @@ impl Node {
                 self.groups.for_each(|replica| replica.engine.handle_route_lost(peer));
                 self.members.borrow_mut().formation.forget(peer);
             }
-            Event::Ended { peer } => {
+            NetworkEvent::Ended { peer } => {
                 if self.replica.engine.handle_ended(peer) {
                     tracing::info!(node = self.id, peer, "the process of node {peer}, which led, has ended");
                 }
@@ -63,32 +63,33 @@ impl Node {
                     replica.engine.handle_ended(peer);
                 });
             }
-            Event::Formation { from, body } => {
+            NetworkEvent::Formation { from, body } => {
                 self.handle_report(from, &body);
                 // A peer whose cluster is not formed yet needs this node's report to continue.
-                let is_formed = Report::decode(&body).is_some_and(|report| matches!(report.stage, Stage::Formed(_)));
+                let is_formed =
+                    Report::decode(&body).is_some_and(|report| matches!(report.stage, FormationStage::Formed(_)));
                 if formed && !is_formed {
                     self.send_reports(from);
                 }
             }
-            Event::Durable { from, group: WHOLE_LOG, index } if formed => {
+            NetworkEvent::Durable { from, group: WHOLE_LOG, index } if formed => {
                 self.members.borrow_mut().note_peer(from, |peer| peer.holds_batch(index));
             }
-            Event::Durable { from, group: LED_GROUPS, index: load } => self.groups.balance.learn(from, load),
-            Event::Durable { group, .. } if group != self.replica.group => {}
+            NetworkEvent::Durable { from, group: LED_GROUPS, index: load } => self.groups.balance.learn(from, load),
+            NetworkEvent::Durable { group, .. } if group != self.replica.group => {}
             // Before its cluster is formed, a node neither votes nor acknowledges entries (rule M1). A Raft message
             // that arrives before is only early, so it is ignored without a warning.
-            Event::Raft { from, group, messages } if formed => {
+            NetworkEvent::Raft { from, group, messages } if formed => {
                 for message in messages {
                     self.take_message(from, group, message);
                 }
             }
-            Event::Propose { from, group, commands } => {
+            NetworkEvent::Propose { from, group, commands } => {
                 for command in commands {
                     self.take_forwarded(from, group, command);
                 }
             }
-            Event::Rejected { from, group, rejected } => {
+            NetworkEvent::Rejected { from, group, rejected } => {
                 tracing::debug!(
                     node = self.id,
                     peer = from,
@@ -101,7 +102,7 @@ impl Node {
                     replica.engine.handle_rejection(from, &Rejection { boot, numbers, reason, advice });
                 }
             }
-            Event::Dropped { from, group, reason } => {
+            NetworkEvent::Dropped { from, group, reason } => {
                 // A correct peer limits how often it reports this. A faulty one may not, so the log lines are limited
                 // here too.
                 if self.may_log(("dropped there", from)) {
@@ -113,13 +114,13 @@ impl Node {
                     );
                 }
             }
-            Event::Durable { from, index, .. } => {
+            NetworkEvent::Durable { from, index, .. } => {
                 self.members.borrow_mut().note_peer(from, |peer| peer.acknowledged(index));
             }
-            Event::SnapshotReceived { from, group, message, file } if formed => {
+            NetworkEvent::SnapshotReceived { from, group, message, file } if formed => {
                 self.take_snapshot(from, group, *message, file.as_ref());
             }
-            Event::SnapshotSent { to, group, index, outcome } => {
+            NetworkEvent::SnapshotSent { to, group, index, outcome } => {
                 match &outcome {
                     Ok(()) => {
                         self.replica.snapshots.sent += 1;
@@ -140,19 +141,19 @@ impl Node {
             }
             // A report that this node was removed is trusted only if this node has dialled the peer. A node that dials
             // in could claim anything.
-            Event::Refused { by_us: false, dialled: true, code: RefusalCode::Removed, .. } => {
+            NetworkEvent::Refused { by_us: false, dialled: true, code: RefusalCode::Removed, .. } => {
                 self.members.borrow_mut().end(Ended::Removed);
             }
-            Event::Refused { by_us: false, dialled: true, code: RefusalCode::Incarnation, .. } => {
+            NetworkEvent::Refused { by_us: false, dialled: true, code: RefusalCode::Incarnation, .. } => {
                 self.members.borrow_mut().end(Ended::Superseded);
             }
             // The network has logged refusals.
-            Event::Refused { .. } | Event::Raft { .. } => {}
+            NetworkEvent::Refused { .. } | NetworkEvent::Raft { .. } => {}
             // The gate refuses all snapshots before the cluster is formed.
-            Event::SnapshotReceived { .. } => {}
-            Event::Client { connection, requests } => self.take_client(connection, &requests, routes),
-            Event::ClientLeft { connection } => self.client_left(connection, routes),
-            Event::Asked { .. } | Event::ToolLeft { .. } => {}
+            NetworkEvent::SnapshotReceived { .. } => {}
+            NetworkEvent::Client { connection, requests } => self.take_client(connection, &requests, routes),
+            NetworkEvent::ClientLeft { connection } => self.client_left(connection, routes),
+            NetworkEvent::Asked { .. } | NetworkEvent::ToolLeft { .. } => {}
         }
     }
 

@@ -408,7 +408,7 @@ mod tests {
     use raft::eraftpb::ConfState;
 
     use super::*;
-    use crate::engine::formation::{Identity, Stage};
+    use crate::engine::formation::{FormationStage, Identity};
     use crate::engine::membership::Member;
     use crate::engine::FIRST_GROUP;
     use crate::node::identity::StartNonces;
@@ -420,7 +420,7 @@ mod tests {
     }
 
     /// Returns the gate of a node whose identity is its id times 10.
-    fn gate(id: NodeId, boot: u64, nonce: u64, stage: Stage) -> Gate {
+    fn gate(id: NodeId, boot: u64, nonce: u64, stage: FormationStage) -> Gate {
         let (cluster, identity) = ("shop".to_string(), Identity::from(id) * 10);
         let drawn = StartNonces { identity, nonce, seed: 0 };
         let record = NodeRecord { stage, boot, identity, ..NodeRecord::boot(None, id, &cluster, &drawn, 0).unwrap() };
@@ -436,11 +436,11 @@ mod tests {
 
     /// The handshake of node 2 to node 1.
     fn hello(boot: u64, nonce: u64) -> Hello {
-        gate(2, boot, nonce, Stage::Formed(all())).hello(1)
+        gate(2, boot, nonce, FormationStage::Formed(all())).hello(1)
     }
 
     fn formed() -> Gate {
-        gate(1, 1, 1, Stage::Formed(all()))
+        gate(1, 1, 1, FormationStage::Formed(all()))
     }
 
     fn refused(gate: &Gate, hello: &Hello) -> (RefusalCode, String) {
@@ -450,7 +450,7 @@ mod tests {
 
     #[test]
     fn a_newcomer_dials_its_whole_list_until_it_knows_the_members() {
-        let newcomer = gate(9, 2, 1, Stage::Formed(all()));
+        let newcomer = gate(9, 2, 1, FormationStage::Formed(all()));
         let listed =
             BTreeMap::from([(1, "host:1".into()), (7, "host:7".into()), (8, "host:8".into()), (9, "x".into())]);
         let mut members = newcomer.members.borrow_mut();
@@ -477,7 +477,7 @@ mod tests {
 
     #[test]
     fn a_node_starts_with_all_addresses_that_it_knows_and_the_newest_list_comes_first() {
-        let gate = gate(1, 2, 1, Stage::Formed(all()));
+        let gate = gate(1, 2, 1, FormationStage::Formed(all()));
         let mut members = gate.members.borrow_mut();
         let mut known = members.formation.membership().clone();
         for (id, address) in [(2, "logged:2"), (3, "host:1")] {
@@ -499,7 +499,7 @@ mod tests {
 
     #[test]
     fn a_lagging_node_dials_members_its_peers_know() {
-        let member = gate(2, 2, 1, Stage::Formed(all()));
+        let member = gate(2, 2, 1, FormationStage::Formed(all()));
         let mut members = member.members.borrow_mut();
         let before = members.formation.membership().clone();
         let mut report = members.formation.report();
@@ -612,10 +612,10 @@ mod tests {
     fn m1_a_peer_whose_directory_was_replaced_before_the_formation_is_admitted() {
         let list = Formation::members_text(&members());
         let theirs = |identity, nonce| {
-            let formation = Report::new(identity, list.clone(), Stage::Unformed).encode();
+            let formation = Report::new(identity, list.clone(), FormationStage::Unformed).encode();
             Hello { from: 2, identity, formation, lineage: 0, ..hello(1, nonce) }
         };
-        let gate = gate(1, 1, 1, Stage::Unformed);
+        let gate = gate(1, 1, 1, FormationStage::Unformed);
         assert_eq!(gate.admit(&theirs(20, 1)), Ok(()));
         assert_eq!(refused(&gate, &theirs(20, 2)).0, RefusalCode::Boot);
         assert_eq!(gate.admit(&theirs(21, 3)), Ok(()));
@@ -625,8 +625,8 @@ mod tests {
     fn m1_an_unformed_node_takes_no_snapshot() {
         let name = |group| SnapshotName { group, index: 70, term: 3, bytes: 500, checksum: 0 };
         let code = |gate: Gate, group| gate.admit_snapshot(2, &name(group)).map_err(|refusal| refusal.code);
-        assert_eq!(code(gate(1, 1, 1, Stage::Unformed), FIRST_GROUP), Err(RefusalCode::Formation));
-        assert_eq!(code(gate(1, 1, 1, Stage::Prepared(all())), FIRST_GROUP), Err(RefusalCode::Formation));
+        assert_eq!(code(gate(1, 1, 1, FormationStage::Unformed), FIRST_GROUP), Err(RefusalCode::Formation));
+        assert_eq!(code(gate(1, 1, 1, FormationStage::Prepared(all())), FIRST_GROUP), Err(RefusalCode::Formation));
         assert_eq!(code(formed(), FIRST_GROUP), Ok(()));
         assert_eq!(code(formed(), FIRST_GROUP + 1), Err(RefusalCode::Snapshot));
     }
@@ -674,10 +674,10 @@ mod tests {
         assert_ne!(hello(1, 1).lineage, 0);
         let other = Hello { lineage: hello(1, 1).lineage + 1, ..hello(1, 1) };
         assert_eq!(refused(&formed(), &other).0, RefusalCode::Lineage);
-        let unformed = gate(2, 1, 1, Stage::Unformed).hello(1);
+        let unformed = gate(2, 1, 1, FormationStage::Unformed).hello(1);
         assert_eq!(unformed.lineage, 0);
         assert_eq!(formed().admit(&unformed), Ok(()), "not formed yet: this node informs it");
-        assert_eq!(gate(1, 1, 1, Stage::Unformed).admit(&hello(1, 1)), Ok(()), "and the other way round");
+        assert_eq!(gate(1, 1, 1, FormationStage::Unformed).admit(&hello(1, 1)), Ok(()), "and the other way round");
     }
 
     #[test]
@@ -701,15 +701,15 @@ mod tests {
     fn m1_a_peer_that_does_not_fit_the_formation_is_refused_by_cause() {
         let report = |identity, members: &str, stage| Report::new(identity, members.into(), stage).encode();
         let from = |from, identity, formation| Hello { from, identity, formation, lineage: 0, ..hello(1, 1) };
-        let unformed = gate(1, 1, 1, Stage::Unformed);
+        let unformed = gate(1, 1, 1, FormationStage::Unformed);
         let list = Formation::members_text(&members());
-        let foreign = from(9, 90, report(90, &list, Stage::Unformed));
+        let foreign = from(9, 90, report(90, &list, FormationStage::Unformed));
         assert_eq!(refused(&unformed, &foreign).0, RefusalCode::NotAMember);
-        let other_list = from(2, 20, report(20, "1=elsewhere:1", Stage::Unformed));
+        let other_list = from(2, 20, report(20, "1=elsewhere:1", FormationStage::Unformed));
         assert_eq!(refused(&unformed, &other_list).0, RefusalCode::Formation);
-        let wiped = from(2, 21, report(21, &list, Stage::Unformed));
+        let wiped = from(2, 21, report(21, &list, FormationStage::Unformed));
         assert_eq!(refused(&formed(), &wiped).0, RefusalCode::Identity);
-        let apart = report(20, &list, Stage::Prepared([(1, 10), (2, 20), (3, 31)].into()));
+        let apart = report(20, &list, FormationStage::Prepared([(1, 10), (2, 20), (3, 31)].into()));
         assert_eq!(refused(&formed(), &from(2, 20, apart)).0, RefusalCode::Lineage);
     }
 }

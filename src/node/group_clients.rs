@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use super::clients::{ClientContext, Clients};
+use super::clients::{ClientContext, HostedClients};
 use super::output::ToClient;
 use super::{Node, Output, Routes};
 use crate::engine::group_table::Group;
 use crate::engine::{GroupId, NodeId};
-use crate::transport::client::messages::{Problem, Request, Requests};
+use crate::transport::client::messages::{ClientRequest, Problem, Requests};
 
 /// The reason why the calls of a removed group end.
 pub(super) const REMOVED: &str = "the group was removed, with its state";
@@ -55,7 +55,7 @@ impl Node {
     /// Handles the requests of a client.
     pub(super) fn take_client(&mut self, connection: u64, requests: &Requests, routes: &dyn Routes) {
         for request in requests.iter() {
-            if let Request::OpenGroup { session, ttl_ns, group } = request {
+            if let ClientRequest::OpenGroup { session, ttl_ns, group } = request {
                 self.group_clients.entering.insert(connection, Entering { session, ttl_ns, group });
             }
         }
@@ -144,7 +144,7 @@ impl Node {
         &mut self,
         group: GroupId,
         routes: &dyn Routes,
-        act: impl FnOnce(&mut Clients, &mut ClientContext<'_>) -> T,
+        act: impl FnOnce(&mut HostedClients, &mut ClientContext<'_>) -> T,
     ) -> Option<T> {
         if group != self.replica.group {
             self.groups.wake(group);
@@ -157,7 +157,7 @@ impl Node {
         &mut self,
         group: GroupId,
         routes: &dyn Routes,
-        act: impl FnOnce(&mut Clients, &mut ClientContext<'_>) -> T,
+        act: impl FnOnce(&mut HostedClients, &mut ClientContext<'_>) -> T,
     ) -> Option<T> {
         let (clients, replica) = match group == self.replica.group {
             true => (&mut self.clients, &mut self.replica),

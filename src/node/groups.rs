@@ -28,7 +28,7 @@ mod upkeep;
 use self::balance::Balance;
 use self::load::Load;
 pub use self::store::{GroupStore, StoredGroup};
-use super::clients::{is_clients, Clients};
+use super::clients::{is_clients, HostedClients};
 use super::group_clients::REMOVED;
 use super::members::OWN;
 use super::{Node, Output, Replica, Routes};
@@ -54,18 +54,18 @@ const LONG_LOG_BYTES: u64 = 4 << 20;
 struct GroupReplica {
     replica: Replica,
     application: Application,
-    /// Its entry in [`Groups::alarms`].
+    /// Its entry in [`GroupReplicas::alarms`].
     wakes_ns: u64,
     /// The number of pending calls that this node has made by itself.
     own: usize,
     /// When this node may transfer leadership by itself.
     spreads_at: Duration,
     /// Its clients; `None` if there never was one.
-    clients: Option<Box<Clients>>,
+    clients: Option<Box<HostedClients>>,
     /// The replica has moved to another member. Its log stays, in case that the replica returns (rule G4).
     is_former: bool,
     load: Load,
-    /// What it adds to [`Groups::counts`].
+    /// What it adds to [`GroupReplicas::counts`].
     counted: GroupCounts,
 }
 
@@ -80,7 +80,7 @@ enum Application {
 }
 
 /// The replicas of all groups besides the first one.
-pub struct Groups {
+pub struct GroupReplicas {
     /// Boxed, because a B-tree's nodes can be half empty.
     replicas: BTreeMap<GroupId, Box<GroupReplica>>,
     store: GroupStore,
@@ -108,7 +108,7 @@ pub struct Groups {
     pub(super) balance: Balance,
 }
 
-impl Groups {
+impl GroupReplicas {
     /// There are no replicas yet: the first poll of the node makes them.
     pub fn new(store: GroupStore) -> Self {
         Self {
@@ -158,19 +158,19 @@ impl Groups {
     }
 
     /// The clients of a group, with its replica.
-    pub(super) fn with_clients(&mut self, group: GroupId) -> Option<(&mut Clients, &mut Replica)> {
+    pub(super) fn with_clients(&mut self, group: GroupId) -> Option<(&mut HostedClients, &mut Replica)> {
         let GroupReplica { clients, replica, .. } = &mut **self.replicas.get_mut(&group)?;
         self.served.insert(group);
         Some((clients.get_or_insert_default(), replica))
     }
 
     /// The clients of a group.
-    pub(super) fn clients(&self, group: GroupId) -> Option<&Clients> {
+    pub(super) fn clients(&self, group: GroupId) -> Option<&HostedClients> {
         self.replicas.get(&group)?.clients.as_deref()
     }
 
     /// The clients of all groups.
-    pub(super) fn all_clients(&self) -> impl Iterator<Item = &Clients> {
+    pub(super) fn all_clients(&self) -> impl Iterator<Item = &HostedClients> {
         self.served.iter().filter_map(|group| self.clients(*group))
     }
 
@@ -265,7 +265,7 @@ impl Groups {
     fn share_memory(&mut self) {
         let shares = shares_of(self.replicas.len());
         if std::mem::replace(&mut self.shares, shares) != shares {
-            let engine::Settings { entry_cache_bytes, max_fresh_bytes, .. } = self.store.settings;
+            let engine::EngineSettings { entry_cache_bytes, max_fresh_bytes, .. } = self.store.settings;
             for it in self.replicas.values_mut() {
                 it.replica.engine.limit_memory(entry_cache_bytes / shares, max_fresh_bytes / shares);
             }

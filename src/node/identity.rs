@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use super::peer_record::PeerRecord;
-use crate::engine::formation::{decode_identity, Identity, Stage};
+use crate::engine::formation::{decode_identity, FormationStage, Identity};
 use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
 
@@ -40,7 +40,7 @@ pub struct NodeRecord {
     /// record it, so their starts are missing.
     pub found_batches: Vec<u64>,
     /// The stage of forming the cluster.
-    pub stage: Stage,
+    pub stage: FormationStage,
     /// What this node remembers of its peers.
     pub peers: BTreeMap<NodeId, PeerRecord>,
     /// The addresses at which this node has last reached its peers.
@@ -155,7 +155,7 @@ impl StartNonces {
 
 /// Whether this record's node does not belong to a cluster yet, and has not agreed to form one.
 pub fn is_unformed(record: &[u8]) -> bool {
-    NodeRecord::decode(record).is_some_and(|record| record.stage == Stage::Unformed)
+    NodeRecord::decode(record).is_some_and(|record| record.stage == FormationStage::Unformed)
 }
 
 impl NodeRecord {
@@ -170,7 +170,8 @@ impl NodeRecord {
     ) -> Result<Self, RecordError> {
         let StartNonces { identity, nonce, .. } = *drawn;
         let Some(stored) = stored else {
-            let (cluster, stage, peers, reached) = (cluster.into(), Stage::Unformed, BTreeMap::new(), BTreeMap::new());
+            let (cluster, stage, peers, reached) =
+                (cluster.into(), FormationStage::Unformed, BTreeMap::new(), BTreeMap::new());
             let (earlier, found_batches) = (Vec::new(), vec![found_batch]);
             return Ok(Self { id, cluster, identity, boot: 1, nonce, earlier, found_batches, stage, peers, reached });
         };
@@ -223,7 +224,7 @@ impl NodeRecord {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let record = WireRecord::decode(bytes).ok().filter(|record| record.version == VERSION)?;
-        let stage = Stage::decode(record.stage, record.identities)?;
+        let stage = FormationStage::decode(record.stage, record.identities)?;
         let peers =
             record.peers.into_iter().map(|(id, peer_record)| Some((id, peer_record.read()?))).collect::<Option<_>>()?;
         let WireRecord { id, cluster, boot, nonce, earlier, reached, found_batches, .. } = record;
@@ -240,7 +241,7 @@ mod tests {
     fn s2_every_start_increments_the_boot_number_and_keeps_the_identity() {
         let first = NodeRecord::boot(None, 3, "shop", &StartNonces::new().unwrap(), 7).unwrap();
         assert_eq!(first.boot, 1);
-        let stage = Stage::Formed([(3, first.identity)].into());
+        let stage = FormationStage::Formed([(3, first.identity)].into());
         let peer = PeerRecord { identity: u128::MAX, boot: 2, nonce: 3, term: 4, voted_term: 5, index: 6, batch: 7 };
         let reached = BTreeMap::from([(9, "there:9".to_string())]);
         let formed = NodeRecord { stage, peers: [(9, peer)].into(), reached, ..first.clone() };

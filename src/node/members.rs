@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Node, Output, Packet, Routes};
-use crate::engine::command::{Command, Kind};
-use crate::engine::coordination::Action;
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::coordination::CoordinationAction;
 use crate::engine::membership::{Change, Membership};
 use crate::engine::{CallEnd, NodeId, Token};
 pub(super) use crate::ids::OWN_TOKEN as OWN;
@@ -213,7 +213,7 @@ impl Node {
     /// not open the data directory.
     fn free_claims_of_earlier_start(&mut self) {
         self.changes.own += 1;
-        let command = Command::of(Kind::Coordination, &Action::Renew.encode());
+        let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());
         self.replica.engine.handle_proposal(OWN, command, self.own_deadline_ns());
     }
 

@@ -49,10 +49,10 @@ mod ticks;
 mod trouble;
 pub(crate) mod tuning;
 
-use self::clients::Clients;
+use self::clients::HostedClients;
 use self::gate::Members;
 use self::group_clients::GroupClients;
-use self::groups::Groups;
+use self::groups::GroupReplicas;
 use self::members::OwnChanges;
 pub use self::output::{Durable, DurableReadies, Output, Packet, Routes, Task};
 use self::records::Records;
@@ -88,7 +88,7 @@ pub struct Moment {
 }
 
 /// The settings on which a node's decisions depend.
-pub struct Settings {
+pub struct NodeSettings {
     /// This node's id.
     pub id: NodeId,
     /// The cluster's name.
@@ -112,12 +112,12 @@ pub struct Settings {
 /// One host of a cluster.
 pub struct Node {
     id: NodeId,
-    settings: Settings,
+    settings: NodeSettings,
     /// The first group, whose replicated state contains the members, their addresses, the clients' sessions, and the
     /// table of all other groups.
     pub replica: Replica,
     /// The other groups.
-    groups: Groups,
+    groups: GroupReplicas,
     /// The members, and what this node remembers of them. `gate::Gate` shares it.
     pub members: Rc<RefCell<Members>>,
     now: Moment,
@@ -126,7 +126,7 @@ pub struct Node {
     changes: OwnChanges,
     ticks: Ticks,
     /// The clients of the first group.
-    clients: Clients,
+    clients: HostedClients,
     group_clients: GroupClients,
     /// The commands of all clients, counted by outcome.
     for_clients: ForClients,
@@ -146,9 +146,9 @@ pub struct Node {
 impl Node {
     /// Creates a node that starts for the first time, or again. `replica` is that of the first group.
     pub fn new(
-        settings: Settings,
+        settings: NodeSettings,
         replica: Replica,
-        groups: Groups,
+        groups: GroupReplicas,
         members: Rc<RefCell<Members>>,
         now: Moment,
     ) -> Self {
@@ -164,7 +164,7 @@ impl Node {
             changes: OwnChanges::default(),
             ticks: Ticks::new(now.up + settings.tuning.tick()),
             settings,
-            clients: Clients::default(),
+            clients: HostedClients::default(),
             group_clients: GroupClients::default(),
             for_clients: ForClients::default(),
             swept: now.up,
@@ -325,7 +325,7 @@ impl Node {
 
     /// A call of a client or of an operator's tool has ended.
     fn answer_other(&mut self, group: GroupId, effect: Effect, routes: &dyn Routes) {
-        // A client's call waits for the application in `Clients`, and a tool's call does not wait for it.
+        // A client's call waits for the application in `HostedClients`, and a tool's call does not wait for it.
         let Some((token, end)) = effect.into_end().filter(|(token, _)| !self.table_changed(*token)) else { return };
         let answered = self.watch_clients(group, routes, |clients, context| clients.answer(context, token, end));
         if let Some(end) = answered.flatten() {
@@ -359,7 +359,7 @@ impl Node {
     pub fn awaited_of_application(&self, group: GroupId) -> u64 {
         match group == self.replica.group {
             true => self.clients.awaited_of_application(),
-            false => self.groups.clients(group).map_or(u64::MAX, Clients::awaited_of_application),
+            false => self.groups.clients(group).map_or(u64::MAX, HostedClients::awaited_of_application),
         }
     }
 
@@ -372,7 +372,7 @@ impl Node {
     /// Returns the number of connected clients, that of their pending calls, and the counts of their commands by
     /// outcome, for all groups.
     pub fn measured_for_clients(&self) -> (u64, u64, ForClients) {
-        let counts = self.groups.all_clients().chain([&self.clients]).map(Clients::counts);
+        let counts = self.groups.all_clients().chain([&self.clients]).map(HostedClients::counts);
         let (clients, calls) = counts.fold((0, 0), |all, (clients, calls)| (all.0 + clients, all.1 + calls));
         (clients, calls, self.for_clients)
     }

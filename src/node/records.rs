@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Node, Output, Packet, Routes, Task};
-use crate::engine::formation::{Mismatch, Report, Stage};
+use crate::engine::formation::{FormationStage, Mismatch, Report};
 use crate::engine::NodeId;
 use crate::ids::WHOLE_LOG;
 use crate::mutants::{self, Mutant};
@@ -24,7 +24,7 @@ const RECORD_EVERY: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Records {
     /// Stages of forming the cluster that are being written, by record number.
-    stages: BTreeMap<u64, Stage>,
+    stages: BTreeMap<u64, FormationStage>,
     written: Duration,
     reported: Duration,
     warned: Duration,
@@ -43,7 +43,7 @@ impl Records {
 
 impl Node {
     /// Makes a stage of forming the cluster durable.
-    pub(super) fn store_stage(&mut self, stage: Option<Stage>) {
+    pub(super) fn store_stage(&mut self, stage: Option<FormationStage>) {
         // Only one stage is written at a time: while one set of the founders' identities is being written, no other set
         // is considered (rule M1). Once the stage is durable, the formation returns the next one that follows from the
         // peers' reports.
@@ -65,10 +65,10 @@ impl Node {
         }
     }
 
-    fn stage_stored(&mut self, stage: Stage) {
+    fn stage_stored(&mut self, stage: FormationStage) {
         let founders = match &stage {
-            Stage::Formed(founders) => Some(founders.clone()),
-            Stage::Unformed | Stage::Prepared(_) => None,
+            FormationStage::Formed(founders) => Some(founders.clone()),
+            FormationStage::Unformed | FormationStage::Prepared(_) => None,
         };
         let next = self.members.borrow_mut().formation.stored(stage);
         self.has_news = true;

@@ -8,8 +8,8 @@ use crate::engine::{
     AppliedBatch, CallEnd, Effect, Engine, Failure, Fault, GroupId, HandOut, Reader, Rejection, Token,
 };
 use crate::port::results::Results;
-use crate::port::{Completion, Proposal, Request, Snapshots};
-use crate::transport::admin::messages::Locks;
+use crate::port::{Completion, Proposal, Request, SnapshotCounts};
+use crate::transport::admin::messages::LockList;
 use crate::transport::Rejected;
 
 /// The most bytes of entries that the application is handed in one round.
@@ -47,7 +47,7 @@ pub struct Replica {
     /// The results of clients' commands.
     pub(super) results: Arc<Results>,
     /// Counts of snapshots.
-    pub snapshots: Snapshots,
+    pub snapshots: SnapshotCounts,
 }
 
 /// A proposal that was applied at `index` or before.
@@ -69,7 +69,7 @@ impl Replica {
             has_more: false,
             application_applied: 0,
             results,
-            snapshots: Snapshots::default(),
+            snapshots: SnapshotCounts::default(),
         }
     }
 
@@ -132,11 +132,11 @@ impl Replica {
 
     /// Returns the locks and their holders, as of this node's applied index: at most `most` holders, and only those of
     /// the lock `name` unless that is empty.
-    pub fn locks_for_people(&self, most: u64, name: &str) -> Locks {
+    pub fn locks_for_people(&self, most: u64, name: &str) -> LockList {
         // One answer has no room for more.
         let most = usize::try_from(most).unwrap_or(usize::MAX).min(LISTED_HOLDERS_MAX);
         let held = self.engine.coordination().held(most, Some(name).filter(|name| !name.is_empty()));
-        Locks::new(held, most, self.engine.status().timestamp_ns)
+        LockList::new(held, most, self.engine.status().timestamp_ns)
     }
 
     /// Handles a proposal of the application.

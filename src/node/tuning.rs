@@ -78,7 +78,7 @@ impl Tuning {
     /// a connection's backlog. The largest command and the largest message fit into a frame with room to spare. The
     /// limit for frames is the same on all nodes: a follower must be able to receive what a leader with higher settings
     /// has accepted.
-    pub fn network(&self) -> transport::Options {
+    pub fn network(&self) -> transport::NetworkOptions {
         let frame_of = |largest: u64| (4 * largest as usize).saturating_add(16 << 20);
         let largest = self.max_entry_bytes.max(self.max_message_bytes);
         let frame_bytes_max = frame_of(largest.max(MESSAGE_BYTES_MAX));
@@ -86,7 +86,7 @@ impl Tuning {
         let backlog_bytes_max = (2 * window).saturating_add(FORWARDED_BYTES_MAX).saturating_add(frame_bytes_max);
         let snapshot_bytes_per_s = self.snapshot_rate;
         let client_frame_bytes_max = (self.max_entry_bytes as usize).saturating_add(REQUESTS_SPARE_BYTES);
-        transport::Options {
+        transport::NetworkOptions {
             frame_bytes_max,
             backlog_bytes_max,
             snapshot_bytes_per_s,

@@ -2,7 +2,7 @@
 //!
 //! The application passes its pieces from any thread, and a thread of the capture writes them to the file
 //! ([`Captures::begin`]). The queue between them is bounded, so that a slow disk or a large state does not fill the
-//! memory. Each capture ends with exactly one [`Outcome`], which the driver collects: a durable file, or the reason of
+//! memory. Each capture ends with exactly one [`CaptureOutcome`], which the driver collects: a durable file, or the reason of
 //! a failure. A capture fails if the application or the disk fails, if it is dropped, or if the node ends. The node
 //! itself continues in all cases but the last.
 
@@ -36,7 +36,7 @@ pub type Piece = Box<dyn AsRef<[u8]> + Send>;
 
 /// The result of a capture.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct CaptureOutcome {
     /// The snapshot's group.
     pub group: GroupId,
     /// The snapshot's index.
@@ -46,21 +46,21 @@ pub struct Outcome {
 }
 
 /// The captures of a node. When this is dropped, all unfinished ones fail.
-pub struct Captures(Arc<Shared>);
+pub struct Captures(Arc<CaptureContext>);
 
-struct Shared {
+struct CaptureContext {
     node: NodeId,
     /// `None` after the node has ended: a [`Capture`] that the application still has must not keep the data directory
     /// locked.
     store: Mutex<Option<Arc<dyn SnapshotStore>>>,
     driver: Box<dyn Wake>,
     dispatch: tracing::Dispatch,
-    outcomes: Mutex<Vec<Outcome>>,
+    outcomes: Mutex<Vec<CaptureOutcome>>,
     unfinished: Mutex<Vec<Weak<Job>>>,
     threads: AtomicUsize,
 }
 
-impl Shared {
+impl CaptureContext {
     /// Whether the node has ended.
     fn has_ended(&self) -> bool {
         self.store.lock().is_none()
@@ -80,7 +80,7 @@ impl Captures {
         driver: Box<dyn Wake>,
         dispatch: tracing::Dispatch,
     ) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(CaptureContext {
             node,
             store: Mutex::new(Some(store)),
             driver,
@@ -106,7 +106,7 @@ impl Captures {
     }
 
     /// Takes the outcomes since the last call.
-    pub fn take_outcomes(&self) -> Vec<Outcome> {
+    pub fn take_outcomes(&self) -> Vec<CaptureOutcome> {
         std::mem::take(&mut *self.0.outcomes.lock())
     }
 
@@ -139,15 +139,15 @@ impl Drop for Captures {
 pub struct Capture(Arc<Job>);
 
 struct Job {
-    shared: Arc<Shared>,
+    shared: Arc<CaptureContext>,
     head: Head,
-    state: Mutex<State>,
+    state: Mutex<CaptureState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
-    stage: Stage,
+struct CaptureState {
+    stage: CaptureStage,
     /// Bytes that follow the engine's state in the snapshot's head.
     more_meta: Vec<u8>,
     pieces: VecDeque<Piece>,
@@ -158,7 +158,7 @@ struct State {
 }
 
 #[derive(Default)]
-enum Stage {
+enum CaptureStage {
     /// The application has not begun to write.
     #[default]
     Requested,
@@ -172,9 +172,9 @@ enum Stage {
     Ended,
 }
 
-impl State {
+impl CaptureState {
     fn takes_pieces(&self) -> bool {
-        matches!(self.stage, Stage::Requested | Stage::Open)
+        matches!(self.stage, CaptureStage::Requested | CaptureStage::Open)
     }
 }
 
@@ -192,10 +192,10 @@ impl Capture {
     /// Sets the form of the pieces, and starts the thread that writes them. To be called once, before the first piece.
     pub fn open(&self, form: Form) {
         let mut state = self.0.state.lock();
-        if !matches!(state.stage, Stage::Requested) {
+        if !matches!(state.stage, CaptureStage::Requested) {
             return;
         }
-        state.stage = Stage::Open;
+        state.stage = CaptureStage::Open;
         drop(state);
         let shared = &self.0.shared;
         shared.threads.fetch_add(1, Ordering::AcqRel);
@@ -254,11 +254,11 @@ impl Capture {
         !self.0.state.lock().takes_pieces()
     }
 
-    /// Finishes the capture after its last piece. Whether the file is durable is in the [`Outcome`].
+    /// Finishes the capture after its last piece. Whether the file is durable is in the [`CaptureOutcome`].
     pub fn finish(&self) {
         let mut state = self.0.state.lock();
-        if matches!(state.stage, Stage::Open) {
-            state.stage = Stage::Complete;
+        if matches!(state.stage, CaptureStage::Open) {
+            state.stage = CaptureStage::Complete;
             self.0.changed.notify_all();
         }
     }
@@ -288,16 +288,16 @@ impl Job {
     fn fail(&self, reason: &str) {
         let mut state = self.state.lock();
         match state.stage {
-            Stage::Requested => {
+            CaptureStage::Requested => {
                 drop(state);
                 self.end(Err(reason.to_owned()));
             }
-            Stage::Open | Stage::Complete => {
-                state.stage = Stage::Failed(reason.to_owned());
+            CaptureStage::Open | CaptureStage::Complete => {
+                state.stage = CaptureStage::Failed(reason.to_owned());
                 drop(state);
                 self.release();
             }
-            Stage::Failed(_) | Stage::Ended => {}
+            CaptureStage::Failed(_) | CaptureStage::Ended => {}
         }
     }
 
@@ -309,7 +309,7 @@ impl Job {
     }
 
     /// Wakes the application and its thread if they wait for room.
-    fn wake_waiting(&self, mut state: MutexGuard<'_, State>) {
+    fn wake_waiting(&self, mut state: MutexGuard<'_, CaptureState>) {
         let waiting = state.waiting.take();
         self.changed.notify_all();
         drop(state);
@@ -321,7 +321,7 @@ impl Job {
     /// Adds the outcome, if there is none yet.
     fn end(&self, result: Result<Arc<dyn SnapshotFile>, String>) {
         let mut state = self.state.lock();
-        if matches!(std::mem::replace(&mut state.stage, Stage::Ended), Stage::Ended) {
+        if matches!(std::mem::replace(&mut state.stage, CaptureStage::Ended), CaptureStage::Ended) {
             return;
         }
         drop(state);
@@ -329,7 +329,7 @@ impl Job {
         let Head { group, index, .. } = self.head;
         let result =
             result.map_err(|reason| format!("the snapshot of index {index} failed, and the node continues: {reason}"));
-        self.shared.outcomes.lock().push(Outcome { group, index, result });
+        self.shared.outcomes.lock().push(CaptureOutcome { group, index, result });
         self.shared.driver.wake();
     }
 
@@ -338,7 +338,7 @@ impl Job {
         let result = written.unwrap_or_else(|_| Err("the thread that wrote it panicked; please report this".into()));
         // If the application or the node has failed the capture, the reason is known there. Errors of the disk must be
         // logged here, because no call may be waiting for the outcome.
-        let is_known = matches!(self.state.lock().stage, Stage::Failed(_)) || self.shared.has_ended();
+        let is_known = matches!(self.state.lock().stage, CaptureStage::Failed(_)) || self.shared.has_ended();
         if let (Err(reason), false) = (&result, is_known) {
             let (node, index) = (self.shared.node, self.head.index);
             tracing::error!(
@@ -378,13 +378,13 @@ impl Job {
     fn next_piece(&self) -> Result<Option<Piece>, String> {
         let mut state = self.state.lock();
         loop {
-            if let Stage::Failed(reason) = &state.stage {
+            if let CaptureStage::Failed(reason) = &state.stage {
                 return Err(reason.clone());
             }
             if let Some(piece) = state.pieces.pop_front() {
                 return Ok(Some(piece));
             }
-            if matches!(state.stage, Stage::Complete) {
+            if matches!(state.stage, CaptureStage::Complete) {
                 return Ok(None);
             }
             self.changed.wait(&mut state);
@@ -393,7 +393,7 @@ impl Job {
 
     fn write_chunk(&self, writer: &mut dyn SnapshotWriter, chunk: &[u8]) -> Result<(), String> {
         // Checked for each chunk, because a single piece can contain a large state.
-        if let Stage::Failed(reason) = &self.state.lock().stage {
+        if let CaptureStage::Failed(reason) = &self.state.lock().stage {
             return Err(reason.clone());
         }
         writer.write_chunk(chunk).map_err(|error| sentence(&error))

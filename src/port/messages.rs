@@ -9,7 +9,7 @@ use super::thread::UnstartedClient;
 use super::Port;
 #[cfg(doc)]
 use super::{now_ns, Completions, Cursor};
-use crate::engine::command::{Command, Kind};
+use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::{ClaimId, HeldClaim};
 use crate::engine::membership::Change;
 use crate::engine::{Applied, CallEnd, GroupId, Leadership, NodeId, Token, Until};
@@ -124,7 +124,7 @@ pub enum Request {
         /// The pending call.
         token: Token,
         /// The receiver: the state machine, or a replicated object.
-        kind: Kind,
+        kind: CommandKind,
         /// Answer from the host's current state, without a read barrier.
         is_stale: bool,
         /// The query.
@@ -249,7 +249,7 @@ pub enum Completion {
         /// The pending call.
         token: Token,
         /// The receiver: the state machine, or a replicated object.
-        kind: Kind,
+        kind: CommandKind,
         /// The query.
         payload: Vec<u8>,
     },

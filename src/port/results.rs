@@ -17,7 +17,7 @@ const STORED_BYTES_MAX: usize = 64 << 20;
 
 /// The result of one command.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Outcome {
+pub struct CommandOutcome {
     /// The client's session.
     #[prost(fixed64, tag = "1")]
     client: NodeId,
@@ -37,26 +37,26 @@ pub struct Outcome {
 #[derive(Clone, PartialEq, Message)]
 struct Stored {
     #[prost(message, repeated, tag = "100")]
-    outcomes: Vec<Outcome>,
+    outcomes: Vec<CommandOutcome>,
 }
 
 /// The results of all clients. The application's thread writes them, and the driver's thread reads them.
 #[derive(Debug, Default)]
-pub struct Results(Mutex<BTreeMap<NodeId, BTreeMap<u64, Outcome>>>);
+pub struct Results(Mutex<BTreeMap<NodeId, BTreeMap<u64, CommandOutcome>>>);
 
 impl Results {
     /// Stores the result of the command at `index`, and removes those that the client has received.
     pub fn keep(&self, of: ClientHeader, index: u64, outcome: Vec<u8>) {
         let mut results = self.0.lock();
         let kept = results.entry(of.client).or_default();
-        kept.insert(of.number, Outcome { client: of.client, number: of.number, index, outcome });
+        kept.insert(of.number, CommandOutcome { client: of.client, number: of.number, index, outcome });
         while kept.first_key_value().is_some_and(|(number, _)| *number < of.floor) {
             kept.pop_first();
         }
     }
 
     /// Calls `read` with the result of a command, if it is known.
-    pub fn get<T>(&self, client: NodeId, number: u64, read: impl FnOnce(Option<&Outcome>) -> T) -> T {
+    pub fn get<T>(&self, client: NodeId, number: u64, read: impl FnOnce(Option<&CommandOutcome>) -> T) -> T {
         let results = self.0.lock();
         read(results.get(&client).and_then(|kept| kept.get(&number)))
     }
@@ -83,7 +83,7 @@ impl Results {
     pub fn restore(&self, meta: &[u8]) {
         // The engine has already checked its fields.
         let stored = Stored::decode(meta).unwrap_or_default();
-        let mut results = BTreeMap::<NodeId, BTreeMap<u64, Outcome>>::new();
+        let mut results = BTreeMap::<NodeId, BTreeMap<u64, CommandOutcome>>::new();
         for outcome in stored.outcomes {
             results.entry(outcome.client).or_default().insert(outcome.number, outcome);
         }

@@ -107,7 +107,7 @@ pub struct Measured {
     /// How often this node became a candidate. Repeated attempts without a winner count once.
     pub elections: u64,
     /// Snapshots of the application.
-    pub snapshots: Snapshots,
+    pub snapshots: SnapshotCounts,
     /// Clients that are connected to this node.
     pub clients: u64,
     /// Sessions of clients that the cluster knows.
@@ -135,7 +135,7 @@ pub struct ForClients {
 
 /// Counts of snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Snapshots {
+pub struct SnapshotCounts {
     /// Taken by this node.
     pub taken: u64,
     /// Failed in the application or on the disk.

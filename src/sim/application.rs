@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use super::clock::MS;
-use super::event::{ChangeEnded, Ended, Event};
+use super::event::{ChangeEnded, Ended, MachineEvent};
 use super::machine::{Application, Kept, Process, ToApplication};
 use super::network::{MachineId, Place};
-use super::objects::{self, decode, Action, Operation};
+use super::objects::{self, decode, ObjectAction, Operation};
 use super::operator::FIRST as CHANGES;
-use super::state::State;
+use super::state::ApplicationState;
 use super::trace::{hash_of, mixed};
 use super::world::{Happening, World};
 use crate::engine::{Applied, CallEnd, Failure, GroupId, Marker, Token, BOOTSTRAP, FIRST_GROUP};
@@ -93,9 +93,9 @@ impl World {
                 }
                 process.application.unapplied_bytes -= bytes;
                 process.application.applied = through;
-                self.report(machine, &Event::Reached { through });
+                self.report(machine, &MachineEvent::Reached { through });
                 let digest = process.application.state.digest;
-                self.report(machine, &Event::ApplicationDigest { applied: through, digest });
+                self.report(machine, &MachineEvent::ApplicationDigest { applied: through, digest });
                 if let Some(last) = entries.last() {
                     self.keep(machine, process, (last.index, last.term));
                 }
@@ -103,7 +103,7 @@ impl World {
             }
             Completion::Query { token, payload, .. } => {
                 let key = payload.as_slice().try_into().map(u64::from_le_bytes).expect("a client asks for a key");
-                let answer = process.application.act(Operation { key, action: Action::Read });
+                let answer = process.application.act(Operation { key, action: ObjectAction::Read });
                 let (index, answer) = (process.application.applied, Some(word_of(answer)));
                 process.inbox.requests.push(Request::ApplicationAnswers(vec![port::ApplicationAnswer {
                     token,
@@ -138,7 +138,7 @@ impl World {
             Completion::Ended(token, CallEnd::Failed(failure)) => self.end_call(token, ended(&failure)),
             Completion::Range { token: READER, result: Ok((entries, through)) } => {
                 let after = process.application.read_through;
-                self.report(machine, &Event::Commits { after, through, entries: &entries });
+                self.report(machine, &MachineEvent::Commits { after, through, entries: &entries });
                 process.application.read_through = through;
                 process.application.reads = false;
             }
@@ -169,7 +169,7 @@ impl World {
         let state = &mut application.state;
         state.digest = mixed(state.digest, mixed(outcome, applied.index));
         state.digest = mixed(state.digest, applied.command.header().timestamp_ns);
-        self.report(machine, &Event::Applied { applied });
+        self.report(machine, &MachineEvent::Applied { applied });
         if applied.index % REMEMBERED_EVERY == 0 {
             self.applied.push_back((applied.command.header().origin, applied.index, applied.command.clone()));
             if self.applied.len() > REMEMBERED_MAX {
@@ -244,15 +244,15 @@ impl World {
         let SnapshotName { index, term, .. } = *file.name();
         process.results.restore(&file.head().meta);
         let bytes = file.chunks().collect::<Result<Vec<_>, _>>().expect("the file is whole").concat();
-        process.application.state = State::from_bytes(&bytes).expect("an application wrote it");
+        process.application.state = ApplicationState::from_bytes(&bytes).expect("an application wrote it");
         process.application.applied = index;
         self.figures.restored += 1;
         let digest = process.application.state.digest;
         self.trace.note(self.now, &[18, machine as u64, index, digest], || {
             format!("node {}: its application goes on from the snapshot at {index}", process.id)
         });
-        self.report(machine, &Event::Restored { index });
-        self.report(machine, &Event::ApplicationDigest { applied: index, digest });
+        self.report(machine, &MachineEvent::Restored { index });
+        self.report(machine, &MachineEvent::ApplicationDigest { applied: index, digest });
         self.machines[machine].kept = None;
         self.keep(machine, process, (index, term));
         self.resolve_barriers(process);
@@ -265,7 +265,7 @@ impl World {
             if index > application.applied {
                 application.barriers.push((index, token));
             } else if let Some(key) = self.workload.key_of(token) {
-                let answer = application.act(Operation { key, action: Action::Read });
+                let answer = application.act(Operation { key, action: ObjectAction::Read });
                 self.end_call(token, Ended::Answered { index: None, answer });
             }
         }

@@ -14,7 +14,7 @@ use super::history::{Histories, Judgement};
 use super::objects::kind;
 use super::plan::{Plan, EDITION, END};
 use super::shrink::shrink;
-use super::{run, Figures};
+use super::{run, RunFigures};
 use crate::mutants::{self, Mutant};
 
 /// Each deliberate bug must be found within this many seeds.
@@ -64,7 +64,7 @@ pub fn many(first: u64, count: u64, time: Duration) -> ExitCode {
     println!("sim: seeds {first} to {}", first + count - 1);
     let begin = Instant::now();
     let failed = AtomicBool::new(false);
-    let total = Mutex::new((0, Figures::default()));
+    let total = Mutex::new((0, RunFigures::default()));
     let failing = Mutex::new(None);
     let last_progress = Mutex::new(begin);
     let goes_on = |_: &u64| !failed.load(Ordering::Relaxed) && begin.elapsed() <= time;
@@ -234,7 +234,7 @@ pub(super) fn on_all_processors<T>(items: impl Iterator<Item = T> + Send, run: i
     });
 }
 
-impl Figures {
+impl RunFigures {
     /// Adds the figures of another run.
     pub fn add(&mut self, other: &Self) {
         self.happenings += other.happenings;
@@ -269,7 +269,7 @@ impl Figures {
     }
 }
 
-impl std::fmt::Display for Figures {
+impl std::fmt::Display for RunFigures {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { happenings, calls, answered, applied, starts, leaders, refused, worlds, .. } = self;
         let Self { lost, late, repeated, succeeded, transferred, snapshots, installed, restored, compacted, .. } = self;

@@ -21,7 +21,7 @@ use crate::engine::GroupId;
 use crate::storage::disk::open_simulated;
 #[cfg(feature = "mutants")]
 use crate::storage::disk::power::Power;
-use crate::storage::{memory, Figures, GroupState, LogWriter, Opened, StorageError, WriteBatch};
+use crate::storage::{memory, GroupState, LogFigures, LogWriter, Opened, StorageError, WriteBatch};
 
 /// The contents of a disk that holds write batches.
 #[derive(Clone, Debug, Default)]
@@ -108,8 +108,8 @@ impl LogWriter for Writer {
 
     fn abandon(self: Box<Self>) {}
 
-    fn figures(&self) -> Figures {
-        Figures::default()
+    fn figures(&self) -> LogFigures {
+        LogFigures::default()
     }
 }
 

@@ -56,7 +56,7 @@ pub enum Stopped {
 
 /// Something that happened on a machine.
 #[derive(Debug)]
-pub enum Event<'a> {
+pub enum MachineEvent<'a> {
     /// A node starts with this log, which begins after the (index, term) `begin`. Its application starts with the state
     /// that it has saved up to index `application`.
     Started { begin: (u64, u64), log: &'a [Entry], application: u64 },

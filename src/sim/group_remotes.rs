@@ -1,7 +1,7 @@
 //! The client without a replica that uses a group besides the first one. Everything else about it is in `remotes`.
 
 use super::clock::MS;
-use super::event::Event;
+use super::event::MachineEvent;
 use super::network::{MachineId, REMOTES};
 use super::remotes::Wants;
 use super::world::World;
@@ -38,7 +38,7 @@ impl World {
         self.trace.note(self.now, &[36, remote as u64, number, group], || {
             format!("remote {remote}: proposes {number} to group {group}, until {deadline:?}")
         });
-        self.report(REMOTES + remote, &Event::GroupCalled { group, number });
+        self.report(REMOTES + remote, &MachineEvent::GroupCalled { group, number });
         self.begin_remote_call(remote, Wants::Number { number }, number.to_le_bytes().to_vec(), deadline);
     }
 

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use fastrand::Rng;
 
 use super::clock::{Time, MS, SECOND};
-use super::event::{Ended, Event};
+use super::event::{Ended, MachineEvent};
 use super::machine::Process;
 use super::network::MachineId;
 use super::plan::{Plan, LAST_CALLS};
 use super::trace::mixed;
 use super::world::{Happening, World};
-use crate::engine::command::{Command, Kind};
-use crate::engine::group_table::Action;
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::group_table::TableAction;
 use crate::engine::{CallEnd, GroupId, Token};
 use crate::port::results::Results;
 use crate::port::{ApplicationAnswer, Completion, Cursor, Proposal};
@@ -140,20 +140,22 @@ impl World {
                 self.trace.note(self.now, &[50, token, group], || {
                     format!("machine {machine}: proposes {token} to group {group}")
                 });
-                self.report(machine, &Event::GroupCalled { group, number: token });
+                self.report(machine, &MachineEvent::GroupCalled { group, number: token });
                 let command = Command::new(&token.to_le_bytes());
                 process.groups.inbox.push((group, Proposal { token, command, deadline_ns }));
             }
             _ => {
                 let action = match known {
                     Some(group) => {
-                        self.report(machine, &Event::GroupRemoval { group });
-                        Action::Remove { group }
+                        self.report(machine, &MachineEvent::GroupRemoval { group });
+                        TableAction::Remove { group }
                     }
-                    None => Action::Create { kind: "sim".into(), name: name.clone(), replicas: self.plan.replicas },
+                    None => {
+                        TableAction::Create { kind: "sim".into(), name: name.clone(), replicas: self.plan.replicas }
+                    }
                 };
                 self.trace.note(self.now, &[51, machine as u64], || format!("machine {machine}: {action:?} ({name})"));
-                let command = Command::of(Kind::Group, &action.encode());
+                let command = Command::of(CommandKind::Group, &action.encode());
                 let token = TABLE_CALLS + self.group_clients.table_calls;
                 self.group_clients.table_calls += 1;
                 self.group_clients.of_table.insert(token, machine);
@@ -166,7 +168,7 @@ impl World {
 
     /// The application of the first group learns that there is another group, and uses it.
     pub(super) fn use_group(&mut self, machine: MachineId, process: &mut Process, group: GroupId, name: String) {
-        self.report(machine, &Event::GroupAdded { group, name: &name });
+        self.report(machine, &MachineEvent::GroupAdded { group, name: &name });
         let cursor = Arc::new(Cursor::at(0));
         let (results, takes_snapshots) = (Arc::<Results>::default(), self.plan.takes_snapshots);
         // This fails if the group was removed meanwhile.
@@ -215,7 +217,7 @@ impl World {
                     let number = applied.command.payload().try_into().map(u64::from_le_bytes).expect("a number");
                     application.applied.push((applied.index, number));
                     self.figures.of_groups += 1;
-                    self.report(machine, &Event::GroupApplied { group, index: applied.index, number });
+                    self.report(machine, &MachineEvent::GroupApplied { group, index: applied.index, number });
                     if let Some(client) = applied.command.client_header() {
                         let (index, answers) = (applied.index, process.groups.answers.entry(group).or_default());
                         application.results.keep(client, index, vec![0; 8]);
@@ -226,7 +228,7 @@ impl World {
                 }
                 application.cursor.set_applied(through);
                 let digest = application.digest();
-                self.report(machine, &Event::GroupReached { group, through, digest });
+                self.report(machine, &MachineEvent::GroupReached { group, through, digest });
             }
             Completion::Restore { file } => {
                 let index = file.name().index;
@@ -235,7 +237,7 @@ impl World {
                 application.replace(&bytes);
                 application.cursor.set_applied(index);
                 let (through, digest) = application.standing();
-                self.report(machine, &Event::GroupReached { group, through, digest });
+                self.report(machine, &MachineEvent::GroupReached { group, through, digest });
             }
             Completion::Ended(token, CallEnd::Failed(failure)) => {
                 self.end_group_call(token, super::application::ended(&failure))
@@ -247,7 +249,7 @@ impl World {
     fn end_group_call(&mut self, token: Token, how: Ended) {
         if let Some(machine) = self.group_clients.open.remove(&token) {
             self.trace.note(self.now, &[52, token], || format!("the proposal of {token} ends: {how:?}"));
-            self.report(machine, &Event::GroupCallEnded { number: token, how });
+            self.report(machine, &MachineEvent::GroupCallEnded { number: token, how });
         }
     }
 

@@ -7,7 +7,7 @@ use super::clock::{Time, SECOND};
 use super::network::MachineId;
 use super::objects::LEN;
 use super::plan::{Fault, Plan, END};
-use super::world::{Figures, World};
+use super::world::{RunFigures, World};
 use super::{run_with, Run};
 use crate::engine::command::Command;
 use crate::engine::Applied;
@@ -35,7 +35,7 @@ pub struct Visit {
     /// The violation that a checker found: a bug in aioraft or in the simulator, not in the guest.
     pub violation: Option<String>,
     /// Figures about the run.
-    pub figures: Figures,
+    pub figures: RunFigures,
     /// How often each kind of fault began.
     pub faults: Vec<(&'static str, u64)>,
     /// What happened, if `record` was set.

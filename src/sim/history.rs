@@ -17,14 +17,14 @@
 
 use std::collections::BTreeMap;
 
-use super::checkers::linearizable::{check, Call};
+use super::checkers::linearizable::{check, HistoryCall};
 use super::clock::Time;
-use super::objects::{kind, Action, Key, Kind};
+use super::objects::{kind, Key, ObjectAction, ObjectKind};
 
 /// The calls of each object, of one file or of several.
 #[derive(Debug, Default)]
 pub struct Histories {
-    objects: BTreeMap<Key, Vec<Call>>,
+    objects: BTreeMap<Key, Vec<HistoryCall>>,
     calls: usize,
 }
 
@@ -34,14 +34,14 @@ pub struct Judgement {
     /// How many histories were checked.
     pub histories: u64,
     /// Histories that are not linearizable. Each ends where it becomes wrong.
-    pub wrong: Vec<(Key, Vec<Call>)>,
+    pub wrong: Vec<(Key, Vec<HistoryCall>)>,
     /// Objects whose histories took too long to check.
     pub undecided: Vec<Key>,
 }
 
 /// An event in the file.
-enum Event {
-    Call(Key, Action),
+enum HistoryEvent {
+    Call(Key, ObjectAction),
     Ok(Option<u64>),
     Applied,
     Refused,
@@ -64,11 +64,11 @@ impl Histories {
         for (number, line) in whole.lines().enumerate() {
             let problem = |what: &str| format!("line {}, \"{line}\": {what}", number + 1);
             let (call, at, event) = parse(line).ok_or_else(|| problem("this is no event of a history"))?;
-            if let Event::Call(key, action) = event {
+            if let HistoryEvent::Call(key, action) = event {
                 if !suits(kind(key), action) {
                     return Err(problem("an object of this key does no such thing"));
                 }
-                if open.insert(call, (key, Call { called: at, ended: None, action, answer: None })).is_some() {
+                if open.insert(call, (key, HistoryCall { called: at, ended: None, action, answer: None })).is_some() {
                     return Err(problem("another call has this number"));
                 }
                 self.calls += 1;
@@ -76,11 +76,13 @@ impl Histories {
             }
             let (key, call) = open.remove(&call).ok_or_else(|| problem("no such call is under way"))?;
             match event {
-                Event::Ok(answer) => self.add(key, Call { ended: Some(at), answer: Some(answer), ..call }),
-                Event::Applied => self.add(key, Call { ended: Some(at), ..call }),
-                Event::Unknown => self.add(key, call),
+                HistoryEvent::Ok(answer) => {
+                    self.add(key, HistoryCall { ended: Some(at), answer: Some(answer), ..call })
+                }
+                HistoryEvent::Applied => self.add(key, HistoryCall { ended: Some(at), ..call }),
+                HistoryEvent::Unknown => self.add(key, call),
                 // A call without effect cannot contradict the others.
-                Event::Refused | Event::Call(..) => {}
+                HistoryEvent::Refused | HistoryEvent::Call(..) => {}
             }
         }
         for (key, call) in open.into_values() {
@@ -89,9 +91,9 @@ impl Histories {
         Ok(())
     }
 
-    fn add(&mut self, key: Key, call: Call) {
+    fn add(&mut self, key: Key, call: HistoryCall) {
         // A read without an answer shows nothing.
-        if call.ended.is_some() || call.action != Action::Read {
+        if call.ended.is_some() || call.action != ObjectAction::Read {
             self.objects.entry(key).or_default().push(call);
         }
     }
@@ -112,11 +114,11 @@ impl Histories {
 }
 
 /// The shortest beginning of a history that is already wrong.
-fn shortest_wrong(key: Key, history: &[Call]) -> Vec<Call> {
+fn shortest_wrong(key: Key, history: &[HistoryCall]) -> Vec<HistoryCall> {
     let until = |moment: Time| {
         let begun = history.iter().filter(|call| call.called <= moment);
         let known = begun.map(|call| match call.ended {
-            Some(ended) if ended > moment => Call { ended: None, answer: None, ..*call },
+            Some(ended) if ended > moment => HistoryCall { ended: None, answer: None, ..*call },
             _ => *call,
         });
         known.collect::<Vec<_>>()
@@ -128,16 +130,16 @@ fn shortest_wrong(key: Key, history: &[Call]) -> Vec<Call> {
     ends.get(first).map_or_else(|| history.to_vec(), |end| until(*end))
 }
 
-fn suits(kind: Kind, action: Action) -> bool {
+fn suits(kind: ObjectKind, action: ObjectAction) -> bool {
     match action {
-        Action::Read => true,
-        Action::Write(_) | Action::CompareAndSet(..) => kind == Kind::Register,
-        Action::Add(_) => kind == Kind::Counter,
-        Action::Push(_) | Action::Pop => kind == Kind::Queue,
+        ObjectAction::Read => true,
+        ObjectAction::Write(_) | ObjectAction::CompareAndSet(..) => kind == ObjectKind::Register,
+        ObjectAction::Add(_) => kind == ObjectKind::Counter,
+        ObjectAction::Push(_) | ObjectAction::Pop => kind == ObjectKind::Queue,
     }
 }
 
-fn parse(line: &str) -> Option<(u64, Time, Event)> {
+fn parse(line: &str) -> Option<(u64, Time, HistoryEvent)> {
     let number = |word: &str| word.parse::<u64>().ok();
     let value = |word: &str| if word == "-" { Some(None) } else { number(word).map(Some) };
     let words = line.split(' ').collect::<Vec<_>>();
@@ -148,20 +150,20 @@ fn parse(line: &str) -> Option<(u64, Time, Event)> {
     let event = match (what, rest) {
         ("call", [key, action @ ..]) => {
             let action = match action {
-                ["write", new] => Action::Write(number(new)?),
-                ["cas", expected, new] => Action::CompareAndSet(value(expected)?, number(new)?),
-                ["add", by] => Action::Add(number(by)?),
-                ["push", value] => Action::Push(number(value)?),
-                ["pop"] => Action::Pop,
-                ["read"] => Action::Read,
+                ["write", new] => ObjectAction::Write(number(new)?),
+                ["cas", expected, new] => ObjectAction::CompareAndSet(value(expected)?, number(new)?),
+                ["add", by] => ObjectAction::Add(number(by)?),
+                ["push", value] => ObjectAction::Push(number(value)?),
+                ["pop"] => ObjectAction::Pop,
+                ["read"] => ObjectAction::Read,
                 _ => return None,
             };
-            Event::Call(number(key)?, action)
+            HistoryEvent::Call(number(key)?, action)
         }
-        ("ok", [answer]) => Event::Ok(value(answer)?),
-        ("applied", []) => Event::Applied,
-        ("refused", []) => Event::Refused,
-        ("unknown", []) => Event::Unknown,
+        ("ok", [answer]) => HistoryEvent::Ok(value(answer)?),
+        ("applied", []) => HistoryEvent::Applied,
+        ("refused", []) => HistoryEvent::Refused,
+        ("unknown", []) => HistoryEvent::Unknown,
         _ => return None,
     };
     Some((call, at, event))

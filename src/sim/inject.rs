@@ -7,7 +7,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::clock::{Clock, MS, SECOND};
 use super::disk::Disk;
-use super::event::Event;
+use super::event::MachineEvent;
 use super::machine::{Image, Machine};
 use super::network::{arrived, rerouted, MachineId, Packet};
 use super::plan::{Crash, Fault, Lie, Target, HEALED};
@@ -116,7 +116,7 @@ impl World {
         match fault {
             Fault::Pause { .. } | Fault::BlockApplication { .. } => {
                 for machine in 0..self.machines.len() {
-                    self.report(machine, &Event::WasHeldUp);
+                    self.report(machine, &MachineEvent::WasHeldUp);
                 }
             }
             // `heal` has already ended this fault.
@@ -163,7 +163,7 @@ impl World {
                 }
                 process.place
             });
-            self.report(machine, &Event::WasHeldUp);
+            self.report(machine, &MachineEvent::WasHeldUp);
             match place {
                 Some(place) => {
                     self.schedule(self.now, Happening::Turn(place));

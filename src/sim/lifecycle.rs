@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::clock::{Time, MS, SECOND};
-use super::event::{Event, Stopped};
+use super::event::{MachineEvent, Stopped};
 use super::groups::OwnGroups;
 use super::machine::{Application, Persister, Process, Seen};
-use super::network::{MachineId, Peer, Place};
+use super::network::{MachineId, PeerConnections, Place};
 use super::plan::{Crash, HEALED};
-use super::state::State;
+use super::state::ApplicationState;
 use super::world::{Happening, World};
 use crate::driver::options::Joins;
 use crate::driver::persister::{gather, Persisted};
 use crate::driver::start::{resume, Resumed};
-use crate::driver::{Listen, Options};
+use crate::driver::{Listen, NodeOptions};
 use crate::engine::{BOOTSTRAP, FIRST_GROUP};
 use crate::node::gate::Gate;
 use crate::node::identity::{self, StartNonces};
 use crate::node::AdminFrom;
-use crate::node::{Node, Replica, Settings};
+use crate::node::{Node, NodeSettings, Replica};
 use crate::port::results::Results;
 use crate::port::Ended;
 use crate::storage::StorageError;
@@ -81,7 +81,7 @@ impl World {
         let name = joins.as_ref().map(|joins| joins.name.clone());
         let mut tuning = self.plan.tuning.clone();
         tuning.max_entry_bytes = self.plan.entry_limits.get(&machine).copied().unwrap_or(tuning.max_entry_bytes);
-        let options = Options {
+        let options = NodeOptions {
             id,
             members: listed.clone(),
             cluster: "simulated".into(),
@@ -105,19 +105,20 @@ impl World {
         let log = log.map_err(|error| error.to_string())?;
         let Resumed { engine, groups, writer, members, .. } =
             resume(&options, opened, &drawn).map_err(|error| error.to_string())?;
-        let (state, applied) = kept.map_or((State::default(), BOOTSTRAP.0), |kept| (kept.state, kept.through.0));
+        let (state, applied) =
+            kept.map_or((ApplicationState::default(), BOOTSTRAP.0), |kept| (kept.state, kept.through.0));
         let application = Application { state, applied, read_through: BOOTSTRAP.0, ..Application::default() };
         let boot = members.borrow().record.boot;
         self.trace.note(self.now, &[9, machine as u64, boot, end], || {
             format!("node {id} starts on machine {machine}: boot {boot}, log through {end}")
         });
-        self.report(machine, &Event::Started { begin, log: &log, application: applied });
+        self.report(machine, &MachineEvent::Started { begin, log: &log, application: applied });
         let addresses = members.borrow().dialled(&listed);
         let gate = Gate::new(members.clone(), Arc::default(), AdminFrom::Localhost);
         let results = Arc::<Results>::default();
         let replica = Replica::new(engine, results.clone(), self.plan.batch_bytes);
         let (session_ttl_min, load_warm_up) = (Duration::ZERO, Duration::from_secs(3));
-        let settings = Settings { session_ttl_min, load_warm_up, ..options.for_node() };
+        let settings = NodeSettings { session_ttl_min, load_warm_up, ..options.for_node() };
         let node = Node::new(settings, replica, groups, members, self.moment(machine));
         Ok(Box::new(Process {
             place,
@@ -272,7 +273,7 @@ impl World {
         self.complete(process);
         if self.machines[machine].faults.blocked_until > self.now {
             // If the event loop is blocked, it handles too late what the node has sent in time.
-            self.report(machine, &Event::WasHeldUp);
+            self.report(machine, &MachineEvent::WasHeldUp);
         }
         self.drain(machine, process);
     }
@@ -285,7 +286,7 @@ impl World {
 
     /// The operating system closes the connections of a process that has ended. A machine without power sends nothing.
     fn drop_connections(&mut self, process: &Process, silently: bool) {
-        let ids = process.peers.values().flat_map(Peer::connections).collect::<Vec<_>>();
+        let ids = process.peers.values().flat_map(PeerConnections::connections).collect::<Vec<_>>();
         for id in ids {
             let Some(connection) = self.wires.connections.get_mut(&id) else { continue };
             let end = connection.end_of(process.place);

@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 
 use super::clock::{Time, MS, SECOND};
-use super::event::Event;
+use super::event::MachineEvent;
 use super::machine::Process;
 use super::network::{MachineId, Place};
 use super::plan::HEALED;
 use super::world::{Happening, World};
-use crate::engine::command::{Command, Kind};
+use crate::engine::command::{Command, CommandKind};
 use crate::engine::{Failure, Token, Until};
-use crate::port::{Action, ClaimAnswer, ClaimId, Proposal, Request};
+use crate::port::{ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request};
 
 /// The numbers of calls about locks. Clients' calls have lower ones, and calls for leadership transfers and membership
 /// changes have higher ones.
@@ -38,7 +38,7 @@ const LEASE_PER_MILLE: u64 = 1000 - 100 - 4;
 
 /// The locks that one application holds or waits for.
 #[derive(Default)]
-pub struct Locks {
+pub struct ApplicationLocks {
     last_claim: ClaimId,
     claims: BTreeMap<ClaimId, Claim>,
     /// When the newest command that has renewed the leases was sent, by the machine's own clock.
@@ -46,7 +46,7 @@ pub struct Locks {
     asked: BTreeMap<Token, Asked>,
 }
 
-impl Locks {
+impl ApplicationLocks {
     /// How many commands are pending.
     pub fn open_calls(&self) -> usize {
         self.asked.values().filter(|asked| !matches!(asked, Asked::Watch { .. })).count()
@@ -83,7 +83,7 @@ impl World {
             let locks = &process.application.locks;
             let renews = locks.asked.values().any(|asked| matches!(asked, Asked::Renew { .. }));
             if !locks.claims.is_empty() && !renews && now_ns >= locks.renewed_ns + ttl / 3 {
-                world.ask_lock(process, Asked::Renew { sent_ns: now_ns }, &Action::Renew);
+                world.ask_lock(process, Asked::Renew { sent_ns: now_ns }, &CoordinationAction::Renew);
             }
             let may_begin =
                 !process.node.is_closing() && world.now < HEALED + LAST_CLAIM && world.plan.gap(world.now).is_none();
@@ -111,9 +111,10 @@ impl World {
         locks.last_claim += 1;
         let claim = locks.last_claim;
         locks.claims.insert(claim, Claim { name, held: None });
-        self.report(machine, &Event::WantsLock { name });
+        self.report(machine, &MachineEvent::WantsLock { name });
         self.note_lock(machine, name, || format!("stands in line with claim {claim}"));
-        let action = Action::Acquire { claim, name: name.to_string(), permits: 1, ttl_ns, note: String::new() };
+        let action =
+            CoordinationAction::Acquire { claim, name: name.to_string(), permits: 1, ttl_ns, note: String::new() };
         self.ask_lock(process, Asked::Acquire { claim, sent_ns: now_ns }, &action);
     }
 
@@ -128,18 +129,18 @@ impl World {
         let over = locks.claims.iter().filter(|(_, claim)| is_over(claim)).map(|(id, claim)| (*id, claim.name));
         for (claim, name) in over.collect::<Vec<_>>() {
             process.application.locks.claims.remove(&claim);
-            self.report(machine, &Event::LeavesLock { name });
+            self.report(machine, &MachineEvent::LeavesLock { name });
             self.note_lock(machine, name, || {
                 format!("lets go of claim {claim}{}", if is_lost { ", lost" } else { "" })
             });
-            self.ask_lock(process, Asked::Release, &Action::Release { claim });
+            self.ask_lock(process, Asked::Release, &CoordinationAction::Release { claim });
         }
     }
 
-    fn ask_lock(&mut self, process: &mut Process, asked: Asked, action: &Action) {
+    fn ask_lock(&mut self, process: &mut Process, asked: Asked, action: &CoordinationAction) {
         let token = self.next_lock_call();
         process.application.locks.asked.insert(token, asked);
-        let command = Command::of(Kind::Coordination, &action.encode());
+        let command = Command::of(CommandKind::Coordination, &action.encode());
         process.inbox.proposals.push(Proposal { token, command, deadline_ns: None });
     }
 
@@ -165,7 +166,7 @@ impl World {
             (Asked::Watch { claim }, answer) => self.claim_stands(machine, process, claim, answer),
             (Asked::Renew { sent_ns }, _) => self.renewed(machine, process, sent_ns),
             (Asked::Tick { name }, ClaimAnswer::Tick { tick, is_claimed: true, .. }) => {
-                self.report(machine, &Event::Ticked { name, at_ns: tick.at_ns, token: tick.token });
+                self.report(machine, &MachineEvent::Ticked { name, at_ns: tick.at_ns, token: tick.token });
             }
             (Asked::Tick { .. } | Asked::Release, _) => {}
         }
@@ -203,12 +204,12 @@ impl World {
                 self.report_leases(machine, process);
                 let at_ns = self.now / SECOND * SECOND;
                 let keep_ns = if self.plan.loses_answers { 5 * SECOND } else { 0 };
-                let action = Action::Tick { claim, at_ns, is_replicated: false, is_done: false, keep_ns };
+                let action = CoordinationAction::Tick { claim, at_ns, is_replicated: false, is_done: false, keep_ns };
                 self.ask_lock(process, Asked::Tick { name }, &action);
             }
             ClaimAnswer::Waits => {
                 if name >= UNUSED {
-                    self.report(machine, &Event::RefusedLock { name });
+                    self.report(machine, &MachineEvent::RefusedLock { name });
                 }
                 let token = self.next_lock_call();
                 process.application.locks.asked.insert(token, Asked::Watch { claim });
@@ -216,7 +217,7 @@ impl World {
             }
             _ => {
                 process.application.locks.claims.remove(&claim);
-                self.report(machine, &Event::LeavesLock { name });
+                self.report(machine, &MachineEvent::LeavesLock { name });
                 self.note_lock(machine, name, || format!("claim {claim} has lapsed"));
             }
         }
@@ -241,7 +242,7 @@ impl World {
         let ends_ns = locks.renewed_ns + lease(self.plan.lock_ttl.unwrap_or(0));
         let until = self.machines[machine].clock.time_of(ends_ns);
         for (name, token) in locks.claims.values().filter_map(|claim| Some((claim.name, claim.held.as_ref()?.token))) {
-            self.report(machine, &Event::HoldsLock { name, token, until });
+            self.report(machine, &MachineEvent::HoldsLock { name, token, until });
         }
     }
 }

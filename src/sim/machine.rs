@@ -6,12 +6,12 @@ use std::sync::Arc;
 use super::clock::{Clock, Time};
 use super::disk::{Copy, Disk};
 use super::groups::OwnGroups;
-use super::lockers::Locks;
-use super::network::{MachineId, Packet, Peer, Place};
+use super::lockers::ApplicationLocks;
+use super::network::{MachineId, Packet, PeerConnections, Place};
 use super::objects::{self, Key, Operation};
 use super::plan::Crash;
 use super::snapshots::copy;
-use super::state::State;
+use super::state::ApplicationState;
 use crate::driver::options::Joins;
 use crate::driver::persister::{Gathered, Persisted};
 use crate::engine::{Cursors, Follower, GroupId, Marker, NodeId, FIRST_GROUP};
@@ -21,7 +21,7 @@ use crate::port::results::Results;
 use crate::port::{Completion, InboxBatch};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
 use crate::storage::{memory, LogWriter};
-use crate::transport::{Addresses, Event, Source};
+use crate::transport::{Addresses, NetworkEvent, Source};
 
 /// A machine, with everything that outlives its processes.
 pub struct Machine {
@@ -40,7 +40,7 @@ pub struct Machine {
     pub incarnation: u64,
     /// When the next process starts.
     pub starts_at: Option<Time>,
-    pub faults: Faults,
+    pub faults: MachineFaults,
     /// The list of members with which its node is started.
     pub listed: BTreeMap<NodeId, String>,
     /// A wrong list of members, for the next start only.
@@ -72,7 +72,7 @@ impl Machine {
             process: None,
             incarnation: 0,
             starts_at: None,
-            faults: Faults::default(),
+            faults: MachineFaults::default(),
             listed: BTreeMap::new(),
             members: None,
             joins: None,
@@ -102,7 +102,7 @@ impl Machine {
 
 /// Present faults of a machine.
 #[derive(Default)]
-pub struct Faults {
+pub struct MachineFaults {
     /// Whether it is without power. Then it does not even refuse connections.
     pub is_off: bool,
     /// Until then, a proxy in front of it accepts connections and closes them at once, in both directions.
@@ -120,7 +120,7 @@ pub struct Faults {
 /// The state that a durable state machine has saved.
 #[derive(Clone)]
 pub struct Kept {
-    pub state: State,
+    pub state: ApplicationState,
     /// The last entry in it: its index and term.
     pub through: (u64, u64),
 }
@@ -167,7 +167,7 @@ pub struct Application {
     pub completions: VecDeque<ToApplication>,
     /// Whether its next turn is scheduled.
     pub is_due: bool,
-    pub state: State,
+    pub state: ApplicationState,
     /// The objects that were used since the state was last saved.
     pub used: Vec<Key>,
     /// Its applied index.
@@ -183,7 +183,7 @@ pub struct Application {
     /// The index up to which `commits()` was read.
     pub read_through: u64,
     /// The locks that it holds or waits for.
-    pub locks: Locks,
+    pub locks: ApplicationLocks,
 }
 
 impl Application {
@@ -211,9 +211,9 @@ pub struct Process {
     /// The peers that it dials, and their addresses.
     pub addresses: BTreeMap<NodeId, Addresses>,
     /// Its connections, by peer.
-    pub peers: BTreeMap<NodeId, Peer>,
+    pub peers: BTreeMap<NodeId, PeerConnections>,
     /// What has arrived from the network since the last round.
-    pub occurred: Vec<Event>,
+    pub occurred: Vec<NetworkEvent>,
     /// What the application has asked for since the last round.
     pub inbox: InboxBatch,
     /// Packets that are sent at the end of the round.
@@ -249,7 +249,7 @@ pub struct Seen {
 
 /// The connections and addresses of a process, for its node.
 pub struct Known<'a> {
-    peers: &'a BTreeMap<NodeId, Peer>,
+    peers: &'a BTreeMap<NodeId, PeerConnections>,
     addresses: &'a BTreeMap<NodeId, Addresses>,
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raft::eraftpb::{ConfState, Message, MessageType};
 
 use super::clock::{MS, SECOND};
-use super::event::{Event, Standpoint};
+use super::event::{MachineEvent, Standpoint};
 use super::machine::{address, Process};
 use super::network::MachineId;
 use super::plan::{Crash, HEALED};
@@ -43,10 +43,10 @@ impl World {
         let Message { term, from, to, index, .. } = *message;
         match message.get_msg_type() {
             MessageType::MsgRequestVoteResponse if !message.reject => {
-                self.report(machine, &Event::Voted { term, from, to });
+                self.report(machine, &MachineEvent::Voted { term, from, to });
             }
             MessageType::MsgAppendResponse if !message.reject => {
-                self.report(machine, &Event::Acknowledged { term, from, to, index });
+                self.report(machine, &MachineEvent::Acknowledged { term, from, to, index });
             }
             _ => {}
         }
@@ -62,7 +62,7 @@ impl World {
         let (id, ticks, conf) = (process.id, process.node.ticks(), process.node.replica.engine.conf_state());
         let standpoint =
             Standpoint { id, ticks, cursors, conf: &conf, membership: process.node.replica.engine.membership() };
-        self.report(machine, &Event::Members(standpoint));
+        self.report(machine, &MachineEvent::Members(standpoint));
     }
 
     /// The newest members that any formed node knows, or the founders if no node is formed yet.

@@ -77,7 +77,7 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use self::checkers::Violation;
 use self::guest::Guest;
 use self::plan::Plan;
-use self::world::{Figures, World};
+use self::world::{RunFigures, World};
 
 /// The result of a run.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ pub struct Run {
     /// What happened, if `record` was set.
     pub transcript: Vec<String>,
     /// Figures about the run.
-    pub figures: Figures,
+    pub figures: RunFigures,
 }
 
 /// Runs a plan from beginning to end.

@@ -7,7 +7,7 @@ use super::clock::Time;
 use crate::engine::NodeId;
 use crate::ids::LED_GROUPS;
 pub use crate::node::Packet;
-use crate::transport::{Event, Hello};
+use crate::transport::{Hello, NetworkEvent};
 
 /// The number of a machine. The node that runs on it has an id of its own.
 pub type MachineId = usize;
@@ -34,7 +34,7 @@ pub struct Place {
 
 /// What one end of a connection sends.
 #[derive(Debug, Default)]
-pub struct Stream {
+pub struct OutgoingStream {
     /// The packets on their way, oldest first.
     pub queue: VecDeque<Packet>,
     /// When the last of them arrives.
@@ -53,7 +53,7 @@ pub struct Connection {
     /// Which of them still have the connection open.
     pub open: [bool; 2],
     /// What each of them sends.
-    pub streams: [Stream; 2],
+    pub streams: [OutgoingStream; 2],
     /// When the dialled process answered.
     pub since: Time,
     /// Whether it stays open but carries nothing any more. Each end has to detect that by itself.
@@ -73,7 +73,7 @@ impl Connection {
 
 /// The link from one machine to another, in one direction.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Link {
+pub struct MachineLink {
     /// How many faults block it.
     pub blocked: u32,
     /// Additional delay of each packet, at most.
@@ -85,7 +85,7 @@ pub struct Link {
 pub struct Wires {
     /// The connections that are open at one end at least.
     pub connections: BTreeMap<ConnectionId, Connection>,
-    links: BTreeMap<(MachineId, MachineId), Link>,
+    links: BTreeMap<(MachineId, MachineId), MachineLink>,
     /// How many of 1,000 packets are lost.
     pub loss_per_mille: u32,
     /// Packets that will be sent again on the next connection: sender, receiver, packets.
@@ -97,7 +97,7 @@ pub struct Wires {
 
 impl Wires {
     /// The link from one machine to another.
-    pub fn link(&mut self, from: MachineId, to: MachineId) -> &mut Link {
+    pub fn link(&mut self, from: MachineId, to: MachineId) -> &mut MachineLink {
         self.links.entry((from, to)).or_default()
     }
 
@@ -145,7 +145,7 @@ impl Wires {
     /// Adds a connection after the dialled process has admitted the other one, which gets the answer at `answered`.
     pub fn connect(&mut self, since: Time, ends: [Place; 2], hellos: [Rc<Hello>; 2], answered: Time) -> ConnectionId {
         self.next += 1;
-        let streams = [Stream::default(), Stream { last_arrival: answered, ..Default::default() }];
+        let streams = [OutgoingStream::default(), OutgoingStream { last_arrival: answered, ..Default::default() }];
         let connection = Connection { ends, hellos, open: [true, true], streams, since, is_dead: false };
         self.connections.insert(self.next, connection);
         self.next
@@ -154,7 +154,7 @@ impl Wires {
 
 /// The connections of a process to one peer.
 #[derive(Debug, Default)]
-pub struct Peer {
+pub struct PeerConnections {
     /// The connection that this process dialled.
     pub dialled: Option<ConnectionId>,
     /// The connections that the peer dialled, oldest first.
@@ -170,7 +170,7 @@ pub struct Peer {
     pub dialling: bool,
 }
 
-impl Peer {
+impl PeerConnections {
     /// The route: the connection on which packets to the peer are sent.
     pub fn route(&self) -> Option<ConnectionId> {
         self.dialled.or(self.inbound.last().copied())
@@ -189,19 +189,19 @@ impl Peer {
 }
 
 /// The event that a packet causes at its receiver.
-pub fn arrived(from: NodeId, packet: Packet) -> Event {
+pub fn arrived(from: NodeId, packet: Packet) -> NetworkEvent {
     match packet {
-        Packet::Raft(group, message) => Event::Raft { from, group, messages: vec![*message] },
-        Packet::Forward(group, command) => Event::Propose { from, group, commands: vec![command] },
-        Packet::Reject(group, rejected) => Event::Rejected { from, group, rejected },
-        Packet::Formation(body) => Event::Formation { from, body },
-        Packet::Durable(group, index) => Event::Durable { from, group, index },
-        Packet::Load(load) => Event::Durable { from, group: LED_GROUPS, index: load },
-        Packet::Dropped(group, reason) => Event::Dropped { from, group, reason },
+        Packet::Raft(group, message) => NetworkEvent::Raft { from, group, messages: vec![*message] },
+        Packet::Forward(group, command) => NetworkEvent::Propose { from, group, commands: vec![command] },
+        Packet::Reject(group, rejected) => NetworkEvent::Rejected { from, group, rejected },
+        Packet::Formation(body) => NetworkEvent::Formation { from, body },
+        Packet::Durable(group, index) => NetworkEvent::Durable { from, group, index },
+        Packet::Load(load) => NetworkEvent::Durable { from, group: LED_GROUPS, index: load },
+        Packet::Dropped(group, reason) => NetworkEvent::Dropped { from, group, reason },
     }
 }
 
 /// The event that the route to `peer` has changed: packets on their way may be lost.
-pub fn rerouted(peer: NodeId) -> Event {
-    Event::Routed { peer, connection: 0, lost: true }
+pub fn rerouted(peer: NodeId) -> NetworkEvent {
+    NetworkEvent::Routed { peer, connection: 0, lost: true }
 }

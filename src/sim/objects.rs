@@ -11,7 +11,7 @@ pub type Answer = Option<u64>;
 
 /// What an operation does with its object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Action {
+pub enum ObjectAction {
     /// Sets a register. Returns its previous value.
     Write(u64),
     /// Sets a register if it holds the first value. Returns its previous value.
@@ -30,12 +30,12 @@ pub enum Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Operation {
     pub key: Key,
-    pub action: Action,
+    pub action: ObjectAction,
 }
 
 /// The kinds of objects, in the order in which consecutive keys have them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ObjectKind {
     /// Holds one value.
     Register,
     /// Holds a number.
@@ -45,11 +45,11 @@ pub enum Kind {
 }
 
 /// The kind of the object with this key.
-pub fn kind(key: Key) -> Kind {
+pub fn kind(key: Key) -> ObjectKind {
     match key % 3 {
-        0 => Kind::Register,
-        1 => Kind::Counter,
-        _ => Kind::Queue,
+        0 => ObjectKind::Register,
+        1 => ObjectKind::Counter,
+        _ => ObjectKind::Queue,
     }
 }
 
@@ -64,34 +64,34 @@ impl Object {
     /// The object before its first operation.
     pub fn new(key: Key) -> Self {
         match kind(key) {
-            Kind::Register => Self::Register(None),
-            Kind::Counter => Self::Counter(0),
-            Kind::Queue => Self::Queue(VecDeque::new()),
+            ObjectKind::Register => Self::Register(None),
+            ObjectKind::Counter => Self::Counter(0),
+            ObjectKind::Queue => Self::Queue(VecDeque::new()),
         }
     }
 
-    pub fn act(&mut self, action: Action) -> Answer {
+    pub fn act(&mut self, action: ObjectAction) -> Answer {
         match (self, action) {
-            (Self::Register(value), Action::Write(new)) => value.replace(new),
-            (Self::Register(value), Action::CompareAndSet(expected, new)) => {
+            (Self::Register(value), ObjectAction::Write(new)) => value.replace(new),
+            (Self::Register(value), ObjectAction::CompareAndSet(expected, new)) => {
                 let before = *value;
                 if before == expected {
                     *value = Some(new);
                 }
                 before
             }
-            (Self::Register(value), Action::Read) => *value,
-            (Self::Counter(value), Action::Add(by)) => {
+            (Self::Register(value), ObjectAction::Read) => *value,
+            (Self::Counter(value), ObjectAction::Add(by)) => {
                 *value += by;
                 Some(*value)
             }
-            (Self::Counter(value), Action::Read) => Some(*value),
-            (Self::Queue(queue), Action::Push(value)) => {
+            (Self::Counter(value), ObjectAction::Read) => Some(*value),
+            (Self::Queue(queue), ObjectAction::Push(value)) => {
                 queue.push_back(value);
                 Some(queue.len() as u64)
             }
-            (Self::Queue(queue), Action::Pop) => queue.pop_front(),
-            (Self::Queue(queue), Action::Read) => queue.front().copied(),
+            (Self::Queue(queue), ObjectAction::Pop) => queue.pop_front(),
+            (Self::Queue(queue), ObjectAction::Read) => queue.front().copied(),
             // No client requests any other combination.
             _ => None,
         }
@@ -136,12 +136,12 @@ impl Objects {
         for _ in 0..words.next()? {
             let key = words.next()?;
             let object = match kind(key) {
-                Kind::Register => {
+                ObjectKind::Register => {
                     let (is_set, value) = (words.next()?, words.next()?);
                     Object::Register((is_set == 1).then_some(value))
                 }
-                Kind::Counter => Object::Counter(words.next()?),
-                Kind::Queue => {
+                ObjectKind::Counter => Object::Counter(words.next()?),
+                ObjectKind::Queue => {
                     let len = words.next()?;
                     Object::Queue((0..len).map(|_| words.next()).collect::<Option<_>>()?)
                 }
@@ -158,12 +158,12 @@ pub const LEN: usize = 40;
 /// Encodes a command for the log: the number of its call, the operation, and padding.
 pub fn encode(call: u64, operation: Operation, padding: usize) -> Vec<u8> {
     let (kind, first, second) = match operation.action {
-        Action::Write(value) => (0, value, 0),
-        Action::CompareAndSet(expected, new) => (1, expected.map_or(0, |it| it + 1), new),
-        Action::Add(by) => (2, by, 0),
-        Action::Push(value) => (3, value, 0),
-        Action::Pop => (4, 0, 0),
-        Action::Read => (5, 0, 0),
+        ObjectAction::Write(value) => (0, value, 0),
+        ObjectAction::CompareAndSet(expected, new) => (1, expected.map_or(0, |it| it + 1), new),
+        ObjectAction::Add(by) => (2, by, 0),
+        ObjectAction::Push(value) => (3, value, 0),
+        ObjectAction::Pop => (4, 0, 0),
+        ObjectAction::Read => (5, 0, 0),
     };
     let mut bytes = Vec::with_capacity(LEN + padding);
     for word in [call, operation.key, kind, first, second] {
@@ -178,12 +178,12 @@ pub fn decode(bytes: &[u8]) -> Option<(u64, Operation)> {
     let word = |at: usize| bytes.get(8 * at..8 * at + 8)?.try_into().ok().map(u64::from_le_bytes);
     let (call, key, kind, first, second) = (word(0)?, word(1)?, word(2)?, word(3)?, word(4)?);
     let action = match kind {
-        0 => Action::Write(first),
-        1 => Action::CompareAndSet(first.checked_sub(1), second),
-        2 => Action::Add(first),
-        3 => Action::Push(first),
-        4 => Action::Pop,
-        5 => Action::Read,
+        0 => ObjectAction::Write(first),
+        1 => ObjectAction::CompareAndSet(first.checked_sub(1), second),
+        2 => ObjectAction::Add(first),
+        3 => ObjectAction::Push(first),
+        4 => ObjectAction::Pop,
+        5 => ObjectAction::Read,
         _ => return None,
     };
     Some((call, Operation { key, action }))

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock::{Time, MS, SECOND};
-use super::event::{ChangeEnded, Event};
+use super::event::{ChangeEnded, MachineEvent};
 use super::machine::{name, Image, Process};
 use super::members::has_quorum;
 use super::network::MachineId;
-use super::plan::{Ask, JoinId, Target, HEALED};
+use super::plan::{JoinId, PlannedChange, Target, HEALED};
 use super::world::{Happening, World};
 use crate::driver::options::Joins;
 use crate::engine::formation::Identity;
@@ -89,7 +89,7 @@ impl Operator {
 }
 
 /// The members as the called node knows them.
-struct View {
+struct KnownMembers {
     membership: Membership,
     voters: Vec<NodeId>,
     learners: Vec<NodeId>,
@@ -105,13 +105,13 @@ impl World {
     }
 
     /// The operator asks for a membership change.
-    pub(super) fn ask_for_change(&mut self, at: Target, ask: Ask, timeout: Option<Time>, twice: bool) {
+    pub(super) fn ask_for_change(&mut self, at: Target, ask: PlannedChange, timeout: Option<Time>, twice: bool) {
         let machine = self.resolve(at);
         let Some(process) = self.caller(machine) else { return };
         let conf = process.node.replica.engine.conf_state();
         let membership = process.node.replica.engine.membership().clone();
         let learners = membership.members.keys().copied().filter(|id| !conf.voters.contains(id)).collect();
-        let view = View { membership, voters: conf.voters, learners };
+        let view = KnownMembers { membership, voters: conf.voters, learners };
         let Some(request) = self.choose(&view, ask) else { return };
         if !request.is_impossible && !self.survives(&request.changes) {
             return;
@@ -176,7 +176,7 @@ impl World {
             format!("the operator on machine {machine}: call {token}, {changes:?}, until {deadline:?}")
         });
         self.operator.open.insert(token, OperatorCall { machine, again, joins });
-        self.report(machine, &Event::CalledForChange { call: token, deadline, changes: &changes });
+        self.report(machine, &MachineEvent::CalledForChange { call: token, deadline, changes: &changes });
         self.ask(machine, Request::Change { token, changes, is_guarded: false, deadline_ns });
     }
 
@@ -198,7 +198,7 @@ impl World {
         let Some(OperatorCall { machine: asked, again, joins }) = self.operator.open.remove(&token) else { return };
         self.trace.note(self.now, &[24, token], || format!("call {token} ends: {how:?}"));
         self.figures.changes += u64::from(matches!(how, ChangeEnded::Done { .. }));
-        self.report(asked, &Event::ChangeCallEnded { call: token, how });
+        self.report(asked, &MachineEvent::ChangeCallEnded { call: token, how });
         if let ChangeEnded::Done { ids, .. } = how {
             self.readmit_empty_nodes(ids);
         }
@@ -250,18 +250,18 @@ impl World {
         (!from.is_empty()).then(|| from[self.rng.usize(0..from.len())])
     }
 
-    fn choose(&mut self, view: &View, ask: Ask) -> Option<ChangeRequest> {
+    fn choose(&mut self, view: &KnownMembers, ask: PlannedChange) -> Option<ChangeRequest> {
         let request = |changes| Some(ChangeRequest { changes, joins: None, is_impossible: false });
         match ask {
-            Ask::Join { machine, id } => self.choose_newcomer(view, machine, id),
-            Ask::JoinByName { machine } => self.choose_join_by_name(machine),
-            Ask::Promote => match self.one_of(&view.learners) {
+            PlannedChange::Join { machine, id } => self.choose_newcomer(view, machine, id),
+            PlannedChange::JoinByName { machine } => self.choose_join_by_name(machine),
+            PlannedChange::Promote => match self.one_of(&view.learners) {
                 Some(learner) => request(vec![Change::Promote(learner)]),
                 None => self.choose_newcomer(view, 0, JoinId::New),
             },
-            Ask::Demote => request(vec![Change::Demote(self.one_of(&view.voters)?)]),
-            Ask::Remove => request(vec![Change::Remove(self.choose_removed(view)?)]),
-            Ask::Replace => {
+            PlannedChange::Demote => request(vec![Change::Demote(self.one_of(&view.voters)?)]),
+            PlannedChange::Remove => request(vec![Change::Remove(self.choose_removed(view)?)]),
+            PlannedChange::Replace => {
                 let Some(learner) = self.one_of(&view.learners) else {
                     return self.choose_newcomer(view, 0, JoinId::New);
                 };
@@ -271,7 +271,7 @@ impl World {
                 self.rng.shuffle(&mut changes);
                 request(changes)
             }
-            Ask::Several => {
+            PlannedChange::Several => {
                 let mut ids = view.membership.members.keys().copied().collect::<Vec<_>>();
                 self.rng.shuffle(&mut ids);
                 ids.truncate(self.rng.usize(2..=4));
@@ -282,12 +282,12 @@ impl World {
                 });
                 request(changes.collect())
             }
-            Ask::Note => self.choose_note(view),
+            PlannedChange::Note => self.choose_note(view),
         }
     }
 
     /// Chooses a member to remove: usually one that has lost its disk, otherwise any.
-    fn choose_removed(&mut self, view: &View) -> Option<NodeId> {
+    fn choose_removed(&mut self, view: &KnownMembers) -> Option<NodeId> {
         let members = view.membership.members.keys().copied().collect::<Vec<_>>();
         let lost = members.iter().copied().filter(|id| !self.is_healthy(*id)).collect::<Vec<_>>();
         if !lost.is_empty() && self.rng.u32(0..4) > 0 {
@@ -297,7 +297,7 @@ impl World {
     }
 
     /// Chooses a change that affects no vote, or one that is impossible.
-    fn choose_note(&mut self, view: &View) -> Option<ChangeRequest> {
+    fn choose_note(&mut self, view: &KnownMembers) -> Option<ChangeRequest> {
         let bound = view.membership.members.iter().filter(|(_, member)| member.identity != 0);
         let bound = bound.map(|(id, member)| (*id, member.identity)).collect::<Vec<_>>();
         let (id, identity) = self.one_of(&bound)?;
@@ -323,7 +323,7 @@ impl World {
         !at.runs || at.is_written_off || is_no_member && machine >= self.plan.nodes
     }
 
-    fn choose_newcomer(&mut self, view: &View, machine: MachineId, id: JoinId) -> Option<ChangeRequest> {
+    fn choose_newcomer(&mut self, view: &KnownMembers, machine: MachineId, id: JoinId) -> Option<ChangeRequest> {
         let machine = self.free_machine(machine)?;
         let used = view.membership.retired.intervals().iter().map(|(first, _)| *first).collect::<Vec<_>>();
         let used = self.one_of(&used).filter(|_| id == JoinId::Used);

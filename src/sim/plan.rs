@@ -60,7 +60,7 @@ pub enum Crash {
 
 /// A membership change that the operator asks for. The members that it concerns are chosen from those at that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum PlannedChange {
     /// A machine with an empty disk becomes a member: one that never was a member, was removed, or has lost its disk.
     Join { machine: usize, id: JoinId },
     /// Such a machine joins by name, perhaps not for the first time. It gets a vote without a further call.
@@ -161,7 +161,7 @@ pub enum Fault {
     /// many.
     WrongMembers { target: Target, fewer: bool, down: Time },
     /// The operator asks for a membership change, and asks again a little later if `twice`.
-    Change { at: Target, ask: Ask, timeout: Option<Time>, twice: bool },
+    Change { at: Target, ask: PlannedChange, timeout: Option<Time>, twice: bool },
     /// A majority of the voters is lost for good. The cluster is recovered from this machine, or from another one that
     /// remains.
     LoseQuorum { survivor: usize },
@@ -493,14 +493,14 @@ impl Plan {
             let ask = match rng.u32(0..20) {
                 0..=5 => {
                     let id = *pick(rng, &[JoinId::New, JoinId::New, JoinId::Open, JoinId::Used]);
-                    Ask::Join { machine: rng.usize(0..machines), id }
+                    PlannedChange::Join { machine: rng.usize(0..machines), id }
                 }
-                6..=9 => Ask::Promote,
-                10..=11 => Ask::Demote,
-                12..=13 => Ask::Remove,
-                14..=16 => Ask::Replace,
-                17..=18 => Ask::Several,
-                _ => Ask::Note,
+                6..=9 => PlannedChange::Promote,
+                10..=11 => PlannedChange::Demote,
+                12..=13 => PlannedChange::Remove,
+                14..=16 => PlannedChange::Replace,
+                17..=18 => PlannedChange::Several,
+                _ => PlannedChange::Note,
             };
             let timeout = (rng.u32(0..5) > 0).then(|| rng.u64(20..9000) * MS);
             let twice = rng.u32(0..3) == 0;
@@ -532,7 +532,7 @@ impl Plan {
         for _ in 0..*pick(rng, &[4, 10, 20]) {
             let at = rng.u64(3 * SECOND..HEALED - 3 * SECOND);
             let target = Target::Machine(rng.usize(0..machines));
-            let ask = Ask::JoinByName { machine: rng.usize(0..machines) };
+            let ask = PlannedChange::JoinByName { machine: rng.usize(0..machines) };
             let timeout = Some(rng.u64(200..5000) * MS);
             self.faults.push(scheduled(at, Fault::Change { at: target, ask, timeout, twice: rng.u32(0..4) == 0 }));
         }
@@ -675,7 +675,7 @@ impl Plan {
         for step in 1..self.nodes as u64 {
             let (at, down) = (5 * SECOND * step + rng.u64(0..SECOND), rng.u64(100..1000) * MS);
             let target = Target::LeaderOr(rng.usize(0..self.nodes));
-            let ask = if rng.bool() { Ask::Remove } else { Ask::Demote };
+            let ask = if rng.bool() { PlannedChange::Remove } else { PlannedChange::Demote };
             let removal = Fault::Change { at: target, ask, timeout: Some(4 * SECOND), twice: false };
             let crash = |after| Fault::Crash { target, kind: Crash::PowerLoss, after, down };
             let slow = Fault::SlowDisk { target, fsync: rng.u64(200..1500) * MS, lasts: 3 * SECOND };
@@ -705,7 +705,8 @@ impl Plan {
         self.faults.clear();
         for step in 1..self.nodes as u64 {
             let target = Target::LeaderOr(rng.usize(0..self.nodes));
-            let demotion = Fault::Change { at: target, ask: Ask::Demote, timeout: Some(4 * SECOND), twice: false };
+            let demotion =
+                Fault::Change { at: target, ask: PlannedChange::Demote, timeout: Some(4 * SECOND), twice: false };
             self.faults.push(scheduled(3 * SECOND + 1500 * MS * step, demotion));
         }
         let mut at = 14 * SECOND;

@@ -8,21 +8,21 @@ use fastrand::Rng;
 
 use super::application::answer_of;
 use super::clock::{Time, MS, SECOND};
-use super::event::{Ended, Event};
+use super::event::{Ended, MachineEvent};
 use super::lockers::{lease, NAMES, UNUSED};
 use super::machine::Process;
 use super::network::{ConnectionId, MachineId, Place, REMOTES};
-use super::objects::{encode, Action, Operation};
+use super::objects::{encode, ObjectAction, Operation};
 use super::plan::{Plan, HEALED, LAST_CALLS};
 use super::world::{Happening, World};
-use crate::engine::command::Kind;
+use crate::engine::command::CommandKind;
 use crate::engine::coordination::{self, ClaimId};
 use crate::engine::{GroupId, NodeId, Token};
 use crate::node::output::ToClient;
-use crate::port::results::Outcome;
+use crate::port::results::CommandOutcome;
 use crate::transport::client::answers::decode_claims;
-use crate::transport::client::messages::{Ask, Problem, Request, Requests};
-use crate::transport::Event as Arrival;
+use crate::transport::client::messages::{ClientAsk, ClientRequest, Problem, Requests};
+use crate::transport::NetworkEvent;
 
 /// How many calls one client makes at the same time.
 const CALLS_MAX: usize = 3;
@@ -46,17 +46,17 @@ pub(super) struct Remote {
     pub group: Option<GroupId>,
     /// The id of its session; 0 without one.
     pub session: NodeId,
-    host: Option<Host>,
+    host: Option<RemoteHost>,
     /// When it looks for a host again.
     away_until: Time,
     last_number: u64,
     pub calls: BTreeMap<u64, RemoteCall>,
     last_claim: ClaimId,
-    lock: Option<Lock>,
+    lock: Option<RemoteClaim>,
 }
 
 /// The connection to a host.
-struct Host {
+struct RemoteHost {
     place: Place,
     connection: ConnectionId,
     /// Whether the host has opened the session.
@@ -97,7 +97,7 @@ pub(super) enum Wants {
     Release,
 }
 
-struct Lock {
+struct RemoteClaim {
     name: u64,
     claim: ClaimId,
     /// When the newest command that has renewed the lease was first sent.
@@ -175,7 +175,7 @@ impl World {
         if self.now >= LAST_CALLS && client.calls.is_empty() && client.lock.is_none() {
             // Some clients do not close their sessions, which then expire.
             if self.remotes.rng.bool() || self.now > LAST_CALLS + SECOND {
-                self.send_to_host(remote, Requests::of(&[Request::Close]));
+                self.send_to_host(remote, Requests::of(&[ClientRequest::Close]));
             }
             return self.leave_host(remote);
         }
@@ -192,7 +192,7 @@ impl World {
         self.trace.note(self.now, &[30, remote as u64, call], || {
             format!("remote {remote}: call {call}, {operation:?}, until {deadline:?}")
         });
-        self.report(REMOTES + remote, &Event::Called { call, operation, deadline });
+        self.report(REMOTES + remote, &MachineEvent::Called { call, operation, deadline });
         self.begin_remote_call(remote, Wants::Act { call, operation }, payload, deadline);
     }
 
@@ -212,14 +212,17 @@ impl World {
         let Some(call) = client.calls.get_mut(&number) else { return };
         (call.attempts, call.sent_at) = (call.attempts + 1, self.now);
         let payload = &call.payload;
-        let propose = |kind| Requests::of(&[Request::AnsweredBelow(floor), Request::Propose { number, kind, payload }]);
+        let propose = |kind| {
+            Requests::of(&[ClientRequest::AnsweredBelow(floor), ClientRequest::Propose { number, kind, payload }])
+        };
         let requests = match call.wants {
-            Wants::Act { operation: Operation { key, action: Action::Read }, .. } => {
-                let ask = Ask::Query { kind: Kind::Application, is_stale: false, payload: &key.to_le_bytes() };
-                Requests::of(&[Request::Ask { call: number, timeout_ms: u64::MAX, ask }])
+            Wants::Act { operation: Operation { key, action: ObjectAction::Read }, .. } => {
+                let ask =
+                    ClientAsk::Query { kind: CommandKind::Application, is_stale: false, payload: &key.to_le_bytes() };
+                Requests::of(&[ClientRequest::Ask { call: number, timeout_ms: u64::MAX, ask }])
             }
-            Wants::Act { .. } | Wants::Number { .. } => propose(Kind::Application),
-            Wants::Claim { .. } | Wants::Release => propose(Kind::Coordination),
+            Wants::Act { .. } | Wants::Number { .. } => propose(CommandKind::Application),
+            Wants::Claim { .. } | Wants::Release => propose(CommandKind::Coordination),
         };
         self.send_to_host(remote, requests);
     }
@@ -240,12 +243,12 @@ impl World {
             self.trace
                 .note(self.now, &[37, number], || format!("remote {remote}: the proposal of {number} ends: {how:?}"));
             self.figures.remote_calls_of_groups += u64::from(matches!(how, Ended::Answered { .. }));
-            self.report(machine, &Event::GroupCallEnded { number, how });
+            self.report(machine, &MachineEvent::GroupCallEnded { number, how });
         }
         if let Wants::Act { call, .. } = wants {
             self.trace.note(self.now, &[31, call], || format!("remote {remote}: call {call} ends: {how:?}"));
             self.figures.answered += u64::from(matches!(how, Ended::Answered { .. }));
-            self.report(machine, &Event::CallEnded { call, how });
+            self.report(machine, &MachineEvent::CallEnded { call, how });
         }
     }
 
@@ -297,7 +300,7 @@ impl World {
         let Some(place) = self.machines[machine].process.as_ref().map(|process| process.place) else { return };
         *connections += 1;
         let is_slow = rng.u32(0..4) == 0 && self.now < HEALED;
-        let host = Host {
+        let host = RemoteHost {
             place,
             connection: *connections,
             is_open: false,
@@ -318,8 +321,8 @@ impl World {
         let Remote { session, group, .. } = self.remotes.all[remote];
         let ttl_ns = self.plan.session_ttl;
         let open = match group {
-            None => Request::Open { session, ttl_ns },
-            Some(group) => Request::OpenGroup { session, ttl_ns, group },
+            None => ClientRequest::Open { session, ttl_ns },
+            Some(group) => ClientRequest::OpenGroup { session, ttl_ns, group },
         };
         self.send_to_host(remote, Requests::of(&[open]));
     }
@@ -336,7 +339,7 @@ impl World {
             }
         }
         let at = host.arrivals.0.max(self.now + later);
-        let left = Arrival::ClientLeft { connection: host.connection };
+        let left = NetworkEvent::ClientLeft { connection: host.connection };
         self.schedule(at, Happening::Arrival(host.place, Box::new(left)));
     }
 
@@ -352,13 +355,13 @@ impl World {
         let arrives = self.now + rng.u64(least..=most) + rng.u64(0..=host.lag);
         host.arrivals.0 = host.arrivals.0.max(arrives);
         let (at, place) = (host.arrivals.0, host.place);
-        let arrival = Arrival::Client { connection: host.connection, requests };
+        let arrival = NetworkEvent::Client { connection: host.connection, requests };
         self.schedule(at, Happening::Arrival(place, Box::new(arrival)));
     }
 
     /// Whether this is a request on a connection that has broken.
-    pub(super) fn is_torn(&self, arrival: &Arrival) -> bool {
-        matches!(arrival, Arrival::Client { connection, .. } if self.remotes.torn.contains(connection))
+    pub(super) fn is_torn(&self, arrival: &NetworkEvent) -> bool {
+        matches!(arrival, NetworkEvent::Client { connection, .. } if self.remotes.torn.contains(connection))
     }
 
     /// Sends a node's answer to its client, if the two are still connected.
@@ -371,7 +374,7 @@ impl World {
                 let found = results.and_then(|results| results.get(client, number, |found| found.cloned()));
                 // Without an outcome, the result is not known any more.
                 let (index, outcome) =
-                    found.map_or((applied_by, Vec::new()), |Outcome { index, outcome, .. }| (index, outcome));
+                    found.map_or((applied_by, Vec::new()), |CommandOutcome { index, outcome, .. }| (index, outcome));
                 ToClient::Outcome { number, index, outcome }
             }
             answer => answer,
@@ -448,8 +451,8 @@ impl World {
         self.trace.note(self.now, &[33, remote as u64], || format!("remote {remote}: its session has expired"));
         // Claims on locks end with the session.
         self.give_up(remote, |call| call.attempts > 0 || call.wants.is_about_lock());
-        if let Some(Lock { name, .. }) = self.remotes.all[remote].lock.take() {
-            self.report(REMOTES + remote, &Event::LeavesLock { name });
+        if let Some(RemoteClaim { name, .. }) = self.remotes.all[remote].lock.take() {
+            self.report(REMOTES + remote, &MachineEvent::LeavesLock { name });
         }
         self.open_session(remote);
     }
@@ -473,8 +476,9 @@ impl World {
                 name = UNUSED + self.lock_calls;
             }
             client.last_claim += 1;
-            client.lock = Some(Lock { name, claim: client.last_claim, renewed_at: now, held: None, is_over: false });
-            self.report(REMOTES + remote, &Event::WantsLock { name });
+            client.lock =
+                Some(RemoteClaim { name, claim: client.last_claim, renewed_at: now, held: None, is_over: false });
+            self.report(REMOTES + remote, &MachineEvent::WantsLock { name });
             return self.claim_remotely(remote);
         };
         let is_lost = now >= lock.renewed_at + lease(ttl);
@@ -482,14 +486,14 @@ impl World {
             lock.is_over = true;
             let name = lock.name;
             self.trace.note(now, &[34, remote as u64, name], || format!("remote {remote} lets go of lock {name}"));
-            self.report(REMOTES + remote, &Event::LeavesLock { name });
+            self.report(REMOTES + remote, &MachineEvent::LeavesLock { name });
         }
         if is_claiming {
             return;
         }
         match self.remotes.all[remote].lock.take_if(|lock| lock.is_over) {
-            Some(Lock { claim, .. }) => {
-                let payload = coordination::Action::Release { claim }.encode();
+            Some(RemoteClaim { claim, .. }) => {
+                let payload = coordination::CoordinationAction::Release { claim }.encode();
                 self.begin_remote_call(remote, Wants::Release, payload, None);
             }
             None => self.claim_remotely(remote),
@@ -498,9 +502,10 @@ impl World {
 
     /// Requests the lock, or renews the claim. The answer says whether the client holds the lock.
     fn claim_remotely(&mut self, remote: usize) {
-        let Some(Lock { name, claim, .. }) = self.remotes.all[remote].lock else { return };
+        let Some(RemoteClaim { name, claim, .. }) = self.remotes.all[remote].lock else { return };
         let (name, ttl_ns) = (name.to_string(), self.plan.lock_ttl.unwrap_or(0));
-        let payload = coordination::Action::Acquire { claim, name, permits: 1, ttl_ns, note: String::new() }.encode();
+        let payload =
+            coordination::CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns, note: String::new() }.encode();
         self.begin_remote_call(remote, Wants::Claim { at: self.now }, payload, None);
     }
 
@@ -509,7 +514,7 @@ impl World {
         let client = &self.remotes.all[remote];
         let is_claim = client.calls.get(&number).is_some_and(|call| matches!(call.wants, Wants::Claim { .. }));
         if let Some(name) = client.lock.as_ref().map(|lock| lock.name).filter(|name| is_claim && *name >= UNUSED) {
-            self.report(REMOTES + remote, &Event::RefusedLock { name });
+            self.report(REMOTES + remote, &MachineEvent::RefusedLock { name });
         }
     }
 
@@ -532,7 +537,7 @@ impl World {
             self.trace.note(now, &[35, remote as u64, name, token], || {
                 format!("remote {remote} holds lock {name} with token {token}")
             });
-            self.report(REMOTES + remote, &Event::HoldsLock { name, token, until });
+            self.report(REMOTES + remote, &MachineEvent::HoldsLock { name, token, until });
         }
     }
 

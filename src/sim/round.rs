@@ -4,9 +4,9 @@
 use raft::eraftpb::EntryType;
 
 use super::clock::{Time, MS};
-use super::event::{Event, Stopped};
+use super::event::{MachineEvent, Stopped};
 use super::machine::{Process, ToApplication};
-use super::network::{MachineId, Packet, Peer};
+use super::network::{MachineId, Packet, PeerConnections};
 use super::plan::{Crash, HEALED};
 use super::trace::hash_of;
 use super::world::{Happening, World};
@@ -158,7 +158,7 @@ impl World {
 
     fn take_occurred(&mut self, process: &mut Process) {
         for event in std::mem::take(&mut process.occurred) {
-            let is_end = matches!(event, transport::Event::Ended { .. });
+            let is_end = matches!(event, transport::NetworkEvent::Ended { .. });
             let before = process.node.replica.engine.followed();
             let (node, routes) = process.parts();
             node.handle(event, &routes);
@@ -202,7 +202,7 @@ impl World {
                     if let Packet::Raft(FIRST_GROUP, message) = &packet {
                         self.report_message(machine, message);
                     }
-                    match process.peers.get(&to).and_then(Peer::route) {
+                    match process.peers.get(&to).and_then(PeerConnections::route) {
                         Some(_) => process.outbox.push((to, packet)),
                         None => process.node.handle_unsent(to, &packet),
                     }
@@ -270,14 +270,14 @@ impl World {
             self.trace.note(self.now, &[19, machine as u64, index, term], || {
                 format!("node {}: installs a snapshot at {index}", process.id)
             });
-            self.report(machine, &Event::Installed { begin: (index, term) });
+            self.report(machine, &MachineEvent::Installed { begin: (index, term) });
             self.trouble_install(machine, process);
         }
         if !persist.entries.is_empty() {
             if persist.entries.iter().any(|entry| entry.entry_type == EntryType::EntryConfChangeV2 as i32) {
                 self.crash_in_change(process);
             }
-            self.report(machine, &Event::Appended { term, entries: &persist.entries });
+            self.report(machine, &MachineEvent::Appended { term, entries: &persist.entries });
         }
     }
 
@@ -287,7 +287,7 @@ impl World {
         self.trace.note(self.now, &numbers, || format!("node {id}: term {term}, leader {leader:?}"));
         if leader == Some(id) {
             self.figures.leaders += u64::from(leadership.leading_from.is_none());
-            self.report(machine, &Event::Leads { term });
+            self.report(machine, &MachineEvent::Leads { term });
         }
     }
 
@@ -308,7 +308,7 @@ impl World {
         for change in changes {
             match change {
                 Change::Remove(id) if !leaves(id) => {
-                    self.report(machine, &Event::Displaces { id: *id, is_healthy: self.is_healthy(*id) });
+                    self.report(machine, &MachineEvent::Displaces { id: *id, is_healthy: self.is_healthy(*id) });
                 }
                 _ => {}
             }
@@ -375,7 +375,7 @@ impl World {
     fn observe(&mut self, machine: MachineId, process: &mut Process) {
         let followers = process.node.replica.engine.followers();
         if let Some((term, last, peers)) = followers.as_ref().filter(|_| followers != process.seen.followers) {
-            self.report(machine, &Event::Follow { term: *term, last: *last, peers });
+            self.report(machine, &MachineEvent::Follow { term: *term, last: *last, peers });
         }
         process.seen.followers = followers;
         self.report_members(machine, process);
@@ -389,12 +389,12 @@ impl World {
             process.seen.digest = process.node.replica.engine.digest();
         }
         let (applied, digest) = process.seen.digest;
-        self.report(machine, &Event::Digest { applied, digest });
+        self.report(machine, &MachineEvent::Digest { applied, digest });
         let open_calls = self.workload.open_calls(machine) + self.operator.open_calls(machine);
         let open_calls = open_calls + self.group_clients.open_table_calls(machine);
         let open_calls = open_calls + process.application.locks.open_calls();
         let sizes = process.node.replica.engine.sizes();
-        self.report(machine, &Event::Held { sizes: &sizes, open_calls });
+        self.report(machine, &MachineEvent::Held { sizes: &sizes, open_calls });
         self.trace.note(self.now, &[4, machine as u64, applied, digest], || {
             format!("node {}: applied through {applied}", process.id)
         });

@@ -12,7 +12,7 @@ use super::world::{Happening, World};
 use crate::engine::{GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
-use crate::transport::Event;
+use crate::transport::NetworkEvent;
 
 impl World {
     /// Sends a snapshot to `message.to`.
@@ -60,7 +60,10 @@ impl World {
         let arrived = place.is_some_and(|place| {
             let copy = copy(file.as_ref(), self.machines[to].snapshots.as_ref());
             let id = message.from;
-            self.occurs(place, Event::SnapshotReceived { from: id, group: file.name().group, message, file: copy });
+            self.occurs(
+                place,
+                NetworkEvent::SnapshotReceived { from: id, group: file.name().group, message, file: copy },
+            );
             true
         });
         // The confirmation may be lost. Then the sender gives up after a while.
@@ -79,7 +82,7 @@ impl World {
     }
 
     /// Passes something that has arrived to a process, if that still runs.
-    pub(super) fn occurs(&mut self, place: Place, occurred: Event) {
+    pub(super) fn occurs(&mut self, place: Place, occurred: NetworkEvent) {
         if !self.is_torn(&occurred) && self.with(place, |_, process| process.occurred.push(occurred)).is_some() {
             self.wake_soon(place.machine);
         }
@@ -89,7 +92,7 @@ impl World {
 /// The sender of a snapshot learns whether it has arrived.
 fn sent(place: Place, to: NodeId, group: GroupId, is_there: bool) -> Happening {
     let outcome = if is_there { Ok(()) } else { Err("it was lost".to_owned()) };
-    Happening::Arrival(place, Box::new(Event::SnapshotSent { to, group, index: 0, outcome }))
+    Happening::Arrival(place, Box::new(NetworkEvent::SnapshotSent { to, group, index: 0, outcome }))
 }
 
 /// Copies a snapshot file to another disk, without changes.

@@ -4,14 +4,14 @@ use super::objects::{Key, Objects};
 
 /// The state of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
+pub struct ApplicationState {
     /// The objects that operations change.
     pub objects: Objects,
     /// A hash of everything that was applied.
     pub digest: u64,
 }
 
-impl State {
+impl ApplicationState {
     /// Makes this state equal to `other`, which has used only these objects since the two were equal.
     pub fn follow(&mut self, other: &Self, used: impl IntoIterator<Item = Key>) {
         self.objects.follow(&other.objects, used);
@@ -38,23 +38,26 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::objects::{Action, Operation};
+    use crate::sim::objects::{ObjectAction, Operation};
 
     #[test]
     fn a_state_survives_its_snapshot() {
-        let mut state = State { digest: 7, ..Default::default() };
+        let mut state = ApplicationState { digest: 7, ..Default::default() };
         for (key, action) in [
-            (0, Action::Write(5)),
-            (3, Action::CompareAndSet(Some(1), 2)),
-            (1, Action::Add(9)),
-            (2, Action::Push(4)),
-            (2, Action::Push(6)),
-            (5, Action::Pop),
+            (0, ObjectAction::Write(5)),
+            (3, ObjectAction::CompareAndSet(Some(1), 2)),
+            (1, ObjectAction::Add(9)),
+            (2, ObjectAction::Push(4)),
+            (2, ObjectAction::Push(6)),
+            (5, ObjectAction::Pop),
         ] {
             state.objects.act(Operation { key, action });
         }
         let bytes = state.to_bytes();
-        assert_eq!(State::from_bytes(&bytes), Some(state));
-        assert!((0..bytes.len()).all(|end| State::from_bytes(&bytes[..end]).is_none()), "part of one is none");
+        assert_eq!(ApplicationState::from_bytes(&bytes), Some(state));
+        assert!(
+            (0..bytes.len()).all(|end| ApplicationState::from_bytes(&bytes[..end]).is_none()),
+            "part of one is none"
+        );
     }
 }

@@ -9,7 +9,7 @@ use super::groups::BUSY_PAUSE;
 use super::plan::Plan;
 use super::run;
 use super::shrink::shrink;
-use super::world::{Figures, World};
+use super::world::{RunFigures, World};
 use crate::engine::preferred_leader;
 use crate::mutants::{set as set_mutant, Mutant};
 
@@ -94,10 +94,10 @@ fn only_nodes_drive_engines() {
 fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
     /// The first seed whose clients without a replica use groups, as one world of thirty does.
     const RAREST: u64 = 43;
-    let mut total = Figures::default();
+    let mut total = RunFigures::default();
     for seed in RAREST..RAREST + 200 {
         total.add(&run(&Plan::new(seed), false).figures);
-        let Figures { lost, late, repeated, second_copies, expired, succeeded, remote_calls_of_groups, .. } = total;
+        let RunFigures { lost, late, repeated, second_copies, expired, succeeded, remote_calls_of_groups, .. } = total;
         if ![lost, late, repeated, second_copies, expired, succeeded, remote_calls_of_groups].contains(&0) {
             return;
         }

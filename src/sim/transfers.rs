@@ -1,7 +1,7 @@
 //! Calls of applications for leadership transfers.
 
 use super::clock::Time;
-use super::event::Event;
+use super::event::MachineEvent;
 use super::network::MachineId;
 use super::operator::FIRST as CHANGES;
 use super::plan::Target;
@@ -23,7 +23,7 @@ impl World {
         let token = FIRST + self.transfers.1;
         self.transfers.1 += 1;
         self.transfers.0.insert(token, machine);
-        self.report(machine, &Event::CalledForLeader { call: token, deadline });
+        self.report(machine, &MachineEvent::CalledForLeader { call: token, deadline });
         let to = to.map(|to| self.machines[to].node);
         self.ask(machine, Request::TransferLeader { token, to, deadline_ns });
     }
@@ -40,7 +40,7 @@ impl World {
     pub(super) fn end_transfer(&mut self, token: Token, is_lost: bool) -> bool {
         let Some(machine) = self.transfers.0.remove(&token) else { return (FIRST..CHANGES).contains(&token) };
         self.trace.note(self.now, &[20, token], || format!("the call for another leader on machine {machine} ends"));
-        self.report(machine, &Event::LeaderCallEnded { call: token, is_lost });
+        self.report(machine, &MachineEvent::LeaderCallEnded { call: token, is_lost });
         true
     }
 

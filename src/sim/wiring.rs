@@ -15,14 +15,14 @@ use super::world::{Happening, World};
 use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
 use crate::transport::handshake::check_ends;
-use crate::transport::{Addresses, Event, Gate as _, Hello, Refusal, Source};
+use crate::transport::{Addresses, Gate as _, Hello, NetworkEvent, Refusal, Source};
 
 /// How often a handshake checks whether the record of a start is durable.
 const RECORD_POLL: Time = 5 * MS;
 const REDIAL_MIN: Time = 50 * MS;
 const REDIAL_MAX: Time = 2 * SECOND;
 /// An end of a connection on which nothing has arrived for this long counts as silent: four or five times
-/// `transport::Options::speaks_every`.
+/// `transport::NetworkOptions::speaks_every`.
 const SILENCE: std::ops::Range<Time> = 2000 * MS..2500 * MS;
 /// How many connections one peer may have dialled.
 const INBOUND_MAX: usize = 4;
@@ -121,7 +121,7 @@ impl World {
                 // The node may have learned that it is no member any more.
                 self.wake_soon(to);
                 let (code, reason) = (refusal.code, String::new());
-                let refused = Event::Refused { peer: 0, by_us: false, dialled: true, code, reason };
+                let refused = NetworkEvent::Refused { peer: 0, by_us: false, dialled: true, code, reason };
                 self.schedule(self.now + way, Happening::Arrival(from, Box::new(refused)));
                 self.redial(from, peer, way);
             }
@@ -135,7 +135,7 @@ impl World {
         let entry = process.peers.entry(peer).or_default();
         let has_ended = entry.route().is_none() && entry.start.take_if(|(_, at)| *at == Some(there)).is_some();
         if has_ended {
-            process.occurred.push(Event::Ended { peer });
+            process.occurred.push(NetworkEvent::Ended { peer });
             self.wake_soon(place.machine);
         }
     }
@@ -236,7 +236,7 @@ impl World {
         let before = entry.start.filter(|(known, _)| *known == boot).and_then(|(_, at)| at);
         let earlier = entry.start.replace((boot, if end == DIALLER { Some(there) } else { before }));
         if self.plan.notices_ends && earlier.is_some_and(|(earlier, _)| earlier < boot) {
-            process.occurred.push(Event::Ended { peer });
+            process.occurred.push(NetworkEvent::Ended { peer });
         }
         if end == DIALLER {
             entry.dialled = Some(id);
@@ -324,7 +324,7 @@ impl World {
     /// Sends the packets of a round, each on the route at that moment.
     pub(super) fn flush(&mut self, process: &mut Process) {
         for (peer, packet) in std::mem::take(&mut process.outbox) {
-            let Some(id) = process.peers.get(&peer).and_then(super::network::Peer::route) else { continue };
+            let Some(id) = process.peers.get(&peer).and_then(super::network::PeerConnections::route) else { continue };
             self.send(process.place, id, packet);
         }
     }
@@ -438,7 +438,7 @@ impl World {
     fn replay(&mut self, process: &mut Process, peer: NodeId, id: ConnectionId, end: usize) {
         let Some(connection) = self.wires.connections.get(&id) else { return };
         let (from, to) = (connection.ends[end], connection.ends[1 - end]);
-        let route = process.peers.get(&peer).and_then(super::network::Peer::route);
+        let route = process.peers.get(&peer).and_then(super::network::PeerConnections::route);
         let replays = std::mem::take(&mut self.wires.replays);
         for (sender, receiver, packets) in replays {
             if (sender, receiver) != (from, to) {
@@ -466,11 +466,11 @@ fn reroute(process: &mut Process, peer: NodeId, hello: Option<Rc<Hello>>) {
     let lost = entry.reported.is_some_and(|reported| !entry.connections().any(|connection| connection == reported));
     let occurred = match (entry.reported, entry.route()) {
         (reported, route) if reported == route => return,
-        (None, Some(_)) => hello.map(|hello| Event::Up { peer, hello, connection: 0 }),
-        (Some(_), Some(_)) => Some(Event::Routed { peer, connection: 0, lost }),
+        (None, Some(_)) => hello.map(|hello| NetworkEvent::Up { peer, hello, connection: 0 }),
+        (Some(_), Some(_)) => Some(NetworkEvent::Routed { peer, connection: 0, lost }),
         (Some(_), None) => {
             process.outbox.retain(|(to, _)| *to != peer);
-            Some(Event::Down { peer, reason: "it broke".into(), clean: false })
+            Some(NetworkEvent::Down { peer, reason: "it broke".into(), clean: false })
         }
         (None, None) => None,
     };

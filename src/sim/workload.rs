@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::clock::{Time, MS, SECOND};
-use super::event::{Ended, Event};
+use super::event::{Ended, MachineEvent};
 use super::network::MachineId;
-use super::objects::{self, encode, kind, Action, Key, Operation};
+use super::objects::{self, encode, kind, Key, ObjectAction, Operation};
 use super::plan::{Plan, Target, LAST_CALLS};
 use super::world::{Happening, World};
-use crate::engine::command::{Command, Kind};
+use crate::engine::command::{Command, CommandKind};
 use crate::engine::Token;
 use crate::port::{Proposal, Request};
 
@@ -27,7 +27,7 @@ const OBJECTS: u64 = 6;
 /// The key of a register that no other client uses. The registers of bursts come after it.
 const APART: Key = 3 << 32;
 
-struct Client {
+struct WorkloadClient {
     machine: MachineId,
     waits: bool,
     again: Option<Operation>,
@@ -59,14 +59,14 @@ pub(super) fn fresh_keys(now: Time) -> Key {
 /// All clients and their calls.
 pub(super) struct Workload {
     rng: Rng,
-    clients: Vec<Client>,
+    clients: Vec<WorkloadClient>,
     open: BTreeMap<Token, OpenCall>,
     last: Token,
 }
 
 impl Workload {
     pub fn new(plan: &Plan, rng: &mut Rng) -> Self {
-        let clients = (0..plan.machines() * plan.clients).map(|client| Client {
+        let clients = (0..plan.machines() * plan.clients).map(|client| WorkloadClient {
             machine: client % plan.machines(),
             waits: false,
             again: None,
@@ -98,12 +98,12 @@ impl Workload {
         let guess = self.rng.u64(value.saturating_sub(10)..=value);
         let reads = self.rng.u32(0..3) == 0;
         let action = match (kind(key), self.rng.u32(0..3)) {
-            _ if reads => Action::Read,
-            (objects::Kind::Register, 0) => Action::CompareAndSet(Some(guess), value),
-            (objects::Kind::Register, _) => Action::Write(value),
-            (objects::Kind::Counter, _) => Action::Add(value % 7 + 1),
-            (objects::Kind::Queue, 0) => Action::Pop,
-            (objects::Kind::Queue, _) => Action::Push(value),
+            _ if reads => ObjectAction::Read,
+            (objects::ObjectKind::Register, 0) => ObjectAction::CompareAndSet(Some(guess), value),
+            (objects::ObjectKind::Register, _) => ObjectAction::Write(value),
+            (objects::ObjectKind::Counter, _) => ObjectAction::Add(value % 7 + 1),
+            (objects::ObjectKind::Queue, 0) => ObjectAction::Pop,
+            (objects::ObjectKind::Queue, _) => ObjectAction::Push(value),
         };
         Operation { key, action }
     }
@@ -114,7 +114,7 @@ const KEY_TTL: Time = 3600 * SECOND;
 
 fn under_key(call: Token, payload: &[u8]) -> Command {
     let key = u128::from(call).to_le_bytes();
-    Command::of(Kind::Keyed, &[&key, KEY_TTL.to_le_bytes().as_slice(), payload].concat())
+    Command::of(CommandKind::Keyed, &[&key, KEY_TTL.to_le_bytes().as_slice(), payload].concat())
 }
 
 impl World {
@@ -143,7 +143,7 @@ impl World {
         let timeout = match self.workload.rng.u32(0..10) {
             0 => None,
             1..=5 if self.plan.troubled_installs => None,
-            1..=5 if self.plan.hasty_reads && operation.action == Action::Read => {
+            1..=5 if self.plan.hasty_reads && operation.action == ObjectAction::Read => {
                 Some(self.workload.rng.u64(1..200) * MS)
             }
             1 => Some(self.workload.rng.u64(1..100) * MS),
@@ -177,7 +177,7 @@ impl World {
         }
         for _ in 0..calls {
             let value = self.workload.last + 1;
-            let operation = Operation { key: APART + 3 * value, action: Action::Write(value) };
+            let operation = Operation { key: APART + 3 * value, action: ObjectAction::Write(value) };
             let timeout = self.workload.rng.u64(200..8000) * MS;
             self.call(None, machine, operation, Some(timeout));
         }
@@ -190,7 +190,7 @@ impl World {
         let padding = self.workload.rng.usize(0..=self.plan.padding);
         let (deadline_ns, deadline) = self.deadline(machine, timeout);
         self.figures.calls += 1;
-        let is_read = operation.action == Action::Read;
+        let is_read = operation.action == ObjectAction::Read;
         let guests = self.guest.as_mut().map(|guest| if is_read { Vec::new() } else { guest.command(self.now) });
         self.trace.note(self.now, &[10, token, operation.key], || {
             let who = client.map_or("a burst".into(), |client| format!("client {client}"));
@@ -205,7 +205,7 @@ impl World {
         let is_keyed = of_hundred > 0 && !is_read && self.workload.rng.u32(0..100) < of_hundred;
         let keyed = if is_keyed { Keyed::First } else { Keyed::No };
         self.workload.open.insert(token, OpenCall { client, machine, operation, keyed });
-        self.report(machine, &Event::Called { call: token, operation, deadline });
+        self.report(machine, &MachineEvent::Called { call: token, operation, deadline });
         let Some(process) = &mut self.machines[machine].process else { return };
         if is_read {
             return process.inbox.requests.push(Request::ReadBarrier { token, deadline_ns });
@@ -245,7 +245,7 @@ impl World {
         };
         self.trace.note(self.now, &[11, token], || format!("call {token} ends: {how:?}"));
         self.figures.answered += u64::from(matches!(how, Ended::Answered { .. }));
-        self.report(machine, &Event::CallEnded { call: token, how });
+        self.report(machine, &MachineEvent::CallEnded { call: token, how });
         let Some(client) = client else { return };
         let again = how == Ended::NotCommitted && self.workload.rng.bool();
         let waiting = &mut self.workload.clients[client];

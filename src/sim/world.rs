@@ -12,7 +12,7 @@ use super::agenda::Agenda;
 use super::checkers::{Checkers, Violation};
 use super::clock::{Clock, Time, MS, SECOND};
 use super::disk::Disk;
-use super::event::{Ending, Event, Standing, Stopped};
+use super::event::{Ending, MachineEvent, Standing, Stopped};
 use super::groups::GroupClients;
 use super::guest::Guest;
 use super::machine::{address, name, Machine, PORT};
@@ -51,7 +51,7 @@ pub(super) enum Happening {
     /// A client without a replica takes a turn.
     Remote(usize),
     /// An event from the network arrives at a process.
-    Arrival(Place, Box<transport::Event>),
+    Arrival(Place, Box<transport::NetworkEvent>),
     /// A reply from its host arrives at such a client, on this connection.
     Reply(usize, ConnectionId, Box<ToClient>),
     /// A process dials a peer.
@@ -92,7 +92,7 @@ pub(super) enum Happening {
 
 /// Figures about a run. They show that it was not idle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct RunFigures {
     /// How many happenings took place.
     pub happenings: u64,
     /// Calls that clients made.
@@ -167,7 +167,7 @@ pub struct World {
     pub(super) guest: Option<Box<dyn Guest>>,
     pub(super) checkers: Checkers,
     pub(super) trace: Trace,
-    pub(super) figures: Figures,
+    pub(super) figures: RunFigures,
     /// Some of the applied commands: sender, index, and command.
     pub(super) applied: VecDeque<(NodeId, u64, Command)>,
     /// The pending calls for leadership transfers, and how many there were in all.
@@ -201,7 +201,7 @@ impl World {
             guest: None,
             checkers: Checkers::new(plan),
             trace: Trace::new(record),
-            figures: Figures::default(),
+            figures: RunFigures::default(),
             applied: VecDeque::new(),
             transfers: Default::default(),
             lock_rng: Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_000c),
@@ -362,7 +362,7 @@ impl World {
     }
 
     /// Passes an event to the checkers.
-    pub(super) fn report(&mut self, machine: MachineId, event: &Event) {
+    pub(super) fn report(&mut self, machine: MachineId, event: &MachineEvent) {
         self.checkers.see(self.now, machine, event);
     }
 
@@ -391,7 +391,7 @@ impl World {
     pub(super) fn ended(&mut self, machine: MachineId, why: &Stopped) {
         let node = self.machines[machine].node;
         self.trace.note(self.now, &[1, machine as u64], || format!("node {node} on machine {machine} ended: {why:?}"));
-        self.report(machine, &Event::Stopped { why });
+        self.report(machine, &MachineEvent::Stopped { why });
         self.lose_calls(machine);
         self.lose_transfers(machine);
         self.lose_changes(machine);

@@ -40,7 +40,7 @@
 //!    raft-engine opens them, and each group's recovered entries are compared with its bounds.
 //! 5. It accepts entries with a gap, and can then not open the log. `GroupState::apply` refuses them before the write.
 //! 6. It does not sync directory entries. [`open`] does.
-//! 7. By default it purges only logs of more than 10 GB. `Options` sets a smaller size, and `disk/purge.rs` decides
+//! 7. By default it purges only logs of more than 10 GB. `LogOptions` sets a smaller size, and `disk/purge.rs` decides
 //!    when to purge.
 //! 8. Its block cache mixes up the logs that one thread reads (`disk/block_cache.rs`).
 //! 9. `Engine::sync` does nothing: it writes an empty batch, which returns early. aioraft never calls it, and writes no
@@ -92,8 +92,8 @@ use parking_lot::Mutex;
 use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
 
 pub(super) use self::directory::if_exists;
-pub(crate) use self::directory::{private, Lock};
-use self::directory::{Listing, Queue};
+pub(crate) use self::directory::{private, DataDirLock};
+use self::directory::{FileQueue, Listing};
 use self::files::LogFiles;
 #[cfg(fuzzing)]
 pub use self::fuzzing::read_anything;
@@ -104,7 +104,7 @@ use self::records::Record;
 use self::reserve::Reserve;
 pub(crate) use self::reserve::{free_bytes, is_full, log_bytes_max};
 use self::store::Store;
-pub use self::view::{view, view_before_start, GuardView, LogContents, View};
+pub use self::view::{view, view_before_start, DirectoryView, GuardView, LogContents};
 use self::writer::DiskWriter;
 use super::snapshot::{self, DiskFolder};
 use super::{GroupState, Opened, StorageError, MAX_GROUP};
@@ -123,7 +123,7 @@ const EMPTY_REWRITE_BYTES: u64 = 128;
 
 /// Sizes and intervals of a log. Tests use smaller ones.
 #[derive(Clone, Copy, Debug)]
-struct Options {
+struct LogOptions {
     file_bytes: u64,
     purge_threshold_bytes: u64,
     /// Disk space to reserve for when the disk is full; 0 for a log that does not check the free space.
@@ -144,7 +144,7 @@ const FILE_BYTES_MIN: u64 = 1 << 20;
 /// The largest reserve.
 const RESERVE_BYTES_MAX: u64 = 16 << 20;
 
-impl Options {
+impl LogOptions {
     /// Options of a log that is purged at a size of about `log_bytes`.
     fn sized(log_bytes: u64) -> Self {
         let file_bytes = (log_bytes / 4).max(FILE_BYTES_MIN);
@@ -157,7 +157,7 @@ impl Options {
     }
 }
 
-impl Default for Options {
+impl Default for LogOptions {
     fn default() -> Self {
         Self {
             file_bytes: LOG_BYTES / 4,
@@ -190,19 +190,20 @@ pub fn open(dir: &Path) -> Result<Opened, StorageError> {
 ///
 /// As [`open`].
 pub fn open_sized(dir: &Path, log_bytes: u64) -> Result<Opened, StorageError> {
-    opened(dir, open_with(dir, Options::sized(log_bytes.min(log_bytes_max(dir))))?)
+    opened(dir, open_with(dir, LogOptions::sized(log_bytes.min(log_bytes_max(dir))))?)
 }
 
 /// The free space that a node needs on the volume of `path` to start and to take a small snapshot.
 pub(crate) fn needed_bytes(path: &Path) -> u64 {
-    Options::sized(LOG_BYTES.min(log_bytes_max(path))).reserve_bytes
+    LogOptions::sized(LOG_BYTES.min(log_bytes_max(path))).reserve_bytes
 }
 
 /// Opens a log for the simulator, which decides what a power loss leaves of it. Every call of
 /// [`LogWriter::maintain`](super::LogWriter::maintain) updates the guard, so that runs do not depend on the real clock.
 #[cfg(feature = "mutants")]
 pub(crate) fn open_simulated(dir: &Path, file_bytes: u64) -> Result<(Opened, power::Power), StorageError> {
-    let options = Options { file_bytes, guard_period: Duration::ZERO, guard_pause_factor: 0, ..Options::default() };
+    let options =
+        LogOptions { file_bytes, guard_period: Duration::ZERO, guard_pause_factor: 0, ..LogOptions::default() };
     let parts = open_with(dir, options)?;
     let power = parts.0.store.files.power();
     Ok((opened(dir, parts)?, power))
@@ -219,7 +220,7 @@ fn opened(dir: &Path, (writer, reader, found): (DiskWriter, DiskReader, Recovere
     })
 }
 
-fn open_with(dir: &Path, options: Options) -> Result<(DiskWriter, DiskReader, Recovered), StorageError> {
+fn open_with(dir: &Path, options: LogOptions) -> Result<(DiskWriter, DiskReader, Recovered), StorageError> {
     let log = dir.join("log");
     directory::create(dir, fs::DirBuilder::new())?;
     let lock = Arc::new(directory::lock(dir)?);
@@ -263,7 +264,7 @@ fn open_with(dir: &Path, options: Options) -> Result<(DiskWriter, DiskReader, Re
     store.files.apply_deferred()?;
     directory::sync(&log)?;
     let rewritten = known.rewrite_bytes > EMPTY_REWRITE_BYTES;
-    let span = store.files.span(Queue::Append);
+    let span = store.files.span(FileQueue::Append);
     let plan = PurgePlan::new(options.purge_threshold_bytes, span, rewritten, &found.groups);
     let store = Arc::new(store);
     let mut writer = DiskWriter::new(store.clone(), &found, options, plan);
@@ -289,7 +290,7 @@ fn open_guard(path: &Path, has_format: bool, listing: &Listing) -> Result<GuardF
 
 /// Checks the log's files before raft-engine opens them.
 fn check_files(log: &Path, listing: &Listing, known: Guard) -> Result<(), StorageError> {
-    for (queue, first) in [(Queue::Append, known.append_first), (Queue::Rewrite, known.rewrite_first)] {
+    for (queue, first) in [(FileQueue::Append, known.append_first), (FileQueue::Rewrite, known.rewrite_first)] {
         listing.check_complete(log, queue, first)?;
         listing.check_headers(log, queue)?;
     }
@@ -301,7 +302,7 @@ fn check_files(log: &Path, listing: &Listing, known: Guard) -> Result<(), Storag
 
 /// Cuts torn batches off the newest file of each queue. Only that file can hold data that was not synced.
 fn cut_torn_batches(log: &Path, listing: &Listing, files: &LogFiles) -> Result<(), StorageError> {
-    for queue in [Queue::Append, Queue::Rewrite] {
+    for queue in [FileQueue::Append, FileQueue::Rewrite] {
         let Some(&number) = listing.of(queue).last() else { continue };
         let path = log.join(directory::file_name(queue, number));
         let Some(header) = directory::header_len(&directory::read_header(&path)?) else { continue };
@@ -314,7 +315,12 @@ fn cut_torn_batches(log: &Path, listing: &Listing, files: &LogFiles) -> Result<(
 }
 
 /// Opens raft-engine in `dir`. That is the log's directory, or a temporary one if the log is opened read-only.
-fn open_engine(dir: &Path, log: &Path, files: &LogFiles, options: Options) -> Result<Engine<LogFiles>, StorageError> {
+fn open_engine(
+    dir: &Path,
+    log: &Path,
+    files: &LogFiles,
+    options: LogOptions,
+) -> Result<Engine<LogFiles>, StorageError> {
     let dir = dir.to_str().ok_or_else(|| {
         StorageError::io(log, "use", std::io::Error::new(std::io::ErrorKind::InvalidInput, "its name is not UTF-8"))
     })?;
@@ -361,16 +367,16 @@ fn check_tail(store: &Store, listing: &Listing, known: Guard) -> Result<u64, Sto
     let place = &store.log;
     let sequence = read_sequence(store)?;
     if sequence < known.sequence {
-        let newest = listing.append.last().map(|number| place.join(directory::file_name(Queue::Append, *number)));
-        let file = cuts.iter().find(|cut| cut.queue == Queue::Append).map(|cut| cut.path.clone());
+        let newest = listing.append.last().map(|number| place.join(directory::file_name(FileQueue::Append, *number)));
+        let file = cuts.iter().find(|cut| cut.queue == FileQueue::Append).map(|cut| cut.path.clone());
         let file = file.or(newest).unwrap_or_else(|| place.clone());
         return Err(StorageError::LostTail { file, expected: known.sequence, found: sequence });
     }
-    let rewritten = store.files.written(Queue::Rewrite, known.rewrite_last);
+    let rewritten = store.files.written(FileQueue::Rewrite, known.rewrite_last);
     if known.rewrite_last >= known.rewrite_first && rewritten < known.rewrite_bytes {
         let detail = format!("{} bytes of it were durable, and only {rewritten} can be read", known.rewrite_bytes);
         return Err(StorageError::damaged(
-            place.join(directory::file_name(Queue::Rewrite, known.rewrite_last)),
+            place.join(directory::file_name(FileQueue::Rewrite, known.rewrite_last)),
             detail,
         ));
     }

@@ -9,15 +9,15 @@ use parking_lot::RwLock;
 use prost::Message;
 use raft::eraftpb::Entry;
 
-use super::state::Change;
-use super::{snapshot, Figures, GroupState, LogReader, LogWriter, Opened, StorageError, WriteBatch};
+use super::state::LogChange;
+use super::{snapshot, GroupState, LogFigures, LogReader, LogWriter, Opened, StorageError, WriteBatch};
 use crate::ids::GroupId;
 
 /// Opens an empty log in memory.
 pub fn open() -> Opened {
     let groups = Arc::new(RwLock::new(BTreeMap::new()));
     Opened {
-        writer: Box::new(MemoryWriter { groups: groups.clone(), stopped: None, figures: Figures::default() }),
+        writer: Box::new(MemoryWriter { groups: groups.clone(), stopped: None, figures: LogFigures::default() }),
         reader: Arc::new(MemoryReader { groups }),
         groups: BTreeMap::new(),
         node_records: BTreeMap::new(),
@@ -32,16 +32,16 @@ struct Group {
     bytes: u64,
 }
 
-type Groups = Arc<RwLock<BTreeMap<GroupId, Group>>>;
+type GroupLogs = Arc<RwLock<BTreeMap<GroupId, Group>>>;
 
 struct MemoryWriter {
-    groups: Groups,
+    groups: GroupLogs,
     stopped: Option<String>,
-    figures: Figures,
+    figures: LogFigures,
 }
 
 struct MemoryReader {
-    groups: Groups,
+    groups: GroupLogs,
 }
 
 impl LogWriter for MemoryWriter {
@@ -69,7 +69,7 @@ impl LogWriter for MemoryWriter {
 
     fn abandon(self: Box<Self>) {}
 
-    fn figures(&self) -> Figures {
+    fn figures(&self) -> LogFigures {
         self.figures
     }
 }
@@ -84,7 +84,7 @@ impl MemoryWriter {
             for write in &batch.groups {
                 super::check_group(write.group)?;
                 if write.is_removed {
-                    changes.push(Change::default());
+                    changes.push(LogChange::default());
                     continue;
                 }
                 let state = states

@@ -104,7 +104,7 @@ pub trait LogWriter: Send {
     fn abandon(self: Box<Self>);
 
     /// Returns the log's figures for the node's status.
-    fn figures(&self) -> Figures;
+    fn figures(&self) -> LogFigures;
 }
 
 /// Reads the log. Shared between threads.
@@ -115,7 +115,7 @@ pub trait LogReader: Send + Sync {
 
 /// Counters and durations of the log.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Figures {
+pub struct LogFigures {
     /// Synced writes since the start.
     pub fsyncs: u64,
     /// Duration of the last synced write.

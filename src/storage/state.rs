@@ -8,7 +8,7 @@ use super::{GroupState, GroupWrite, StorageError, TermRun};
 
 /// The effects of a write on the earlier entries, and which parts of [`GroupState`] it has changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Change {
+pub(crate) struct LogChange {
     /// All earlier entries are removed, because a snapshot that the log does not contain has replaced it.
     pub reset: bool,
     /// Entries below this index are removed.
@@ -25,8 +25,8 @@ impl GroupState {
     /// Applies a write, or refuses it.
     ///
     /// If it refuses, the state may be half changed. The log then stops, and does not use the state again.
-    pub(crate) fn apply(&mut self, write: &GroupWrite) -> Result<Change, StorageError> {
-        let mut change = Change::default();
+    pub(crate) fn apply(&mut self, write: &GroupWrite) -> Result<LogChange, StorageError> {
+        let mut change = LogChange::default();
         if let Some(truncated) = write.truncated {
             self.truncate(write, truncated, &mut change)?;
         }
@@ -68,7 +68,7 @@ impl GroupState {
         }
     }
 
-    fn truncate(&mut self, write: &GroupWrite, asked: (u64, u64), change: &mut Change) -> Result<(), StorageError> {
+    fn truncate(&mut self, write: &GroupWrite, asked: (u64, u64), change: &mut LogChange) -> Result<(), StorageError> {
         let have = self.truncated;
         if asked.0 < have.0 || (asked.0 == have.0 && asked.1 != have.1) {
             return Err(StorageError::Truncation { group: write.group, asked, have });
@@ -92,7 +92,7 @@ impl GroupState {
         Ok(())
     }
 
-    fn append(&mut self, write: &GroupWrite, change: &mut Change) -> Result<(), StorageError> {
+    fn append(&mut self, write: &GroupWrite, change: &mut LogChange) -> Result<(), StorageError> {
         let lowest = self.truncated.0.saturating_add(1);
         let highest = self.last_index.saturating_add(1);
         let mut next = None;

@@ -12,12 +12,12 @@ use super::wire::Rejected;
 use crate::engine::command::Command;
 use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::SnapshotFile;
-use crate::transport::admin::messages::Request;
+use crate::transport::admin::messages::AdminRequest;
 use crate::transport::client::messages::Requests;
 
 /// An event. If it names a peer as the sender, the gate has admitted the connection as that peer's.
 #[derive(Debug)]
-pub enum Event {
+pub enum NetworkEvent {
     /// `peer` is connected, and was not before.
     Up {
         /// The peer.
@@ -132,7 +132,7 @@ pub enum Event {
         /// The connection's number.
         connection: u64,
         /// The request, with its timeout.
-        request: Request,
+        request: AdminRequest,
     },
     /// A tool with pending requests has disconnected: no answer is needed any more.
     ToolLeft {
@@ -166,7 +166,7 @@ pub enum Event {
     },
 }
 
-impl Event {
+impl NetworkEvent {
     /// Whether this is regular traffic of peers and clients: no peer has connected or disconnected.
     pub fn is_routine(&self) -> bool {
         matches!(
@@ -183,10 +183,10 @@ impl Event {
 
 /// The queue between the network's tasks and the driver, on one thread. Cloning gives another handle to it.
 #[derive(Clone)]
-pub struct Events(Rc<Queue>);
+pub struct Events(Rc<EventQueue>);
 
-struct Queue {
-    events: RefCell<Vec<Event>>,
+struct EventQueue {
+    events: RefCell<Vec<NetworkEvent>>,
     /// Memory of the queued frames.
     bytes: Cell<usize>,
     driver: Arc<Notify>,
@@ -196,11 +196,11 @@ struct Queue {
 impl Events {
     /// An empty queue; `driver` is notified of every event.
     pub fn new(driver: Arc<Notify>) -> Self {
-        Self(Rc::new(Queue { events: RefCell::default(), bytes: Cell::new(0), driver, room: Notify::new() }))
+        Self(Rc::new(EventQueue { events: RefCell::default(), bytes: Cell::new(0), driver, room: Notify::new() }))
     }
 
     /// Moves all events into `into`, in order, and lets waiting readers continue.
-    pub fn take(&self, into: &mut Vec<Event>) {
+    pub fn take(&self, into: &mut Vec<NetworkEvent>) {
         into.clear();
         std::mem::swap(&mut *self.0.events.borrow_mut(), into);
         if self.0.bytes.replace(0) > 0 {
@@ -218,7 +218,7 @@ impl Events {
         self.0.bytes.get()
     }
 
-    pub(super) fn push(&self, event: Event, bytes: usize) {
+    pub(super) fn push(&self, event: NetworkEvent, bytes: usize) {
         self.0.events.borrow_mut().push(event);
         self.pushed(bytes);
     }
@@ -227,7 +227,7 @@ impl Events {
     /// driver handles all of them as one batch.
     pub(super) fn push_raft(&self, peer: NodeId, in_group: GroupId, mut more: Vec<Message>, bytes: usize) {
         match self.0.events.borrow_mut().last_mut() {
-            Some(Event::Raft { from, group, messages }) if *from == peer && *group == in_group => {
+            Some(NetworkEvent::Raft { from, group, messages }) if *from == peer && *group == in_group => {
                 messages.append(&mut more);
             }
             _ => {}
@@ -235,7 +235,7 @@ impl Events {
         if more.is_empty() {
             self.pushed(bytes);
         } else {
-            self.push(Event::Raft { from: peer, group: in_group, messages: more }, bytes);
+            self.push(NetworkEvent::Raft { from: peer, group: in_group, messages: more }, bytes);
         }
     }
 

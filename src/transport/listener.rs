@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::handshake::io::HandshakeError;
 use super::handshake::{self, Role};
-use super::options::Options;
+use super::options::NetworkOptions;
 use super::peer::peers::Peers;
 use crate::inherited;
 use crate::measures::Limit;
@@ -33,7 +33,7 @@ type PendingHandshakes = Rc<RefCell<Vec<PendingHandshake>>>;
 
 /// If an address has too many pending handshakes, drops its oldest. If there are too many in all, drops the oldest of the
 /// address that has the most, so that one address cannot keep peers at other addresses out. Returns that address.
-fn make_room(pending: &mut Vec<PendingHandshake>, source: IpAddr, options: &Options) -> Option<IpAddr> {
+fn make_room(pending: &mut Vec<PendingHandshake>, source: IpAddr, options: &NetworkOptions) -> Option<IpAddr> {
     let of = |source| pending.iter().filter(|other| other.source == source).count();
     let crowded_source = if of(source) > options.handshakes_per_address_max {
         Some(source)

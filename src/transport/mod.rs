@@ -44,10 +44,10 @@ pub mod wire;
 
 pub use common::log_limiter::LogLimiter;
 pub use common::resolve::Resolve;
-pub use events::{Event, Events};
+pub use events::{Events, NetworkEvent};
 pub use handshake::{DurableState, Gate, Hello, Refusal, RefusalCode, Role};
 pub use network::Network;
-pub use options::Options;
+pub use options::NetworkOptions;
 pub use peer::addresses::{Addresses, Source};
 pub(crate) use peer::dialer::Pause;
 pub use wire::Rejected;

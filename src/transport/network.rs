@@ -13,7 +13,7 @@ use tokio::task::AbortHandle;
 use super::events::Events;
 use super::handshake::{Gate, Refusal};
 use super::listener;
-use super::options::Options;
+use super::options::NetworkOptions;
 use super::peer::addresses::{Addresses, Source};
 use super::peer::batch::FrameBatch;
 use super::peer::peers::Peers;
@@ -61,7 +61,7 @@ impl Network {
         listener: std::net::TcpListener,
         me: NodeId,
         gate: Rc<dyn Gate>,
-        options: Options,
+        options: NetworkOptions,
         events: Events,
         snapshots: Arc<dyn SnapshotStore>,
     ) -> io::Result<Self> {
@@ -177,7 +177,7 @@ impl Network {
     }
 
     /// Starts to send a snapshot to `to`, on a connection of its own. `message` is its MsgSnapshot, whose data is the
-    /// name of `file`. [`Event::SnapshotSent`](super::Event::SnapshotSent) reports the outcome once.
+    /// name of `file`. [`NetworkEvent::SnapshotSent`](super::NetworkEvent::SnapshotSent) reports the outcome once.
     ///
     /// If that file is already being sent to `to`, the transfer continues with the new message. A transfer of another
     /// file of the same group is cancelled.
@@ -185,7 +185,7 @@ impl Network {
         self.peers.snapshots.send(&self.peers, to, group, message, file);
     }
 
-    /// Answers a request of an operator's tool ([`Event::Asked`](super::Event::Asked)). Does nothing if the tool has
+    /// Answers a request of an operator's tool ([`NetworkEvent::Asked`](super::NetworkEvent::Asked)). Does nothing if the tool has
     /// disconnected.
     pub fn answer(&self, connection: u64, response: &Response) {
         self.peers.tools.answer(connection, response);
@@ -209,7 +209,7 @@ impl Network {
         self.client_listener = self.peers.tasks.spawn(socket::run(Rc::clone(&self.peers), socket));
     }
 
-    /// Adds an answer to this round's frames for a client ([`Event::Client`](super::Event::Client)). Does nothing if
+    /// Adds an answer to this round's frames for a client ([`NetworkEvent::Client`](super::NetworkEvent::Client)). Does nothing if
     /// the client has disconnected.
     pub fn send_to_client(&self, connection: u64, answer: Reply<'_>) {
         self.peers.clients.add_answer(connection, answer);

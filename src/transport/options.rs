@@ -11,7 +11,7 @@ use crate::transport::snapshots::frames::PIECE_BYTES_MAX;
 
 /// Limits and durations. The defaults are for production.
 #[derive(Clone)]
-pub struct Options {
+pub struct NetworkOptions {
     /// The largest body of a frame, and the most memory that its content may take. It must be the same on all nodes.
     pub frame_bytes_max: usize,
     /// A connection with more unsent bytes than this is closed.
@@ -78,7 +78,7 @@ pub struct Options {
     pub resolver: Rc<dyn Resolve>,
 }
 
-impl Default for Options {
+impl Default for NetworkOptions {
     fn default() -> Self {
         Self {
             frame_bytes_max: 64 << 20,
@@ -116,7 +116,7 @@ impl Default for Options {
     }
 }
 
-impl Options {
+impl NetworkOptions {
     /// [`Self::speaks_every`], for the handshake. Never 0, which would mean that the node sends no keepalive frames.
     pub(super) fn speaks_every_ms(&self) -> u32 {
         u32::try_from(self.speaks_every.as_millis()).unwrap_or(u32::MAX).max(1)

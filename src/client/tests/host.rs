@@ -14,11 +14,13 @@ use crate::engine::coordination::ClaimAnswer;
 use crate::engine::NodeId;
 use crate::storage::memory;
 use crate::storage::snapshot::SnapshotName;
-use crate::transport::admin::messages::{Peer, Status};
+use crate::transport::admin::messages::{ListedPeer, Status};
 use crate::transport::client::answers::{encode_claims, encode_range};
-use crate::transport::client::messages::{Ask, Problem, Reply, Request, Requests};
+use crate::transport::client::messages::{ClientAsk, ClientRequest, Problem, Reply, Requests};
 use crate::transport::client::socket::ClientSocket;
-use crate::transport::{DurableState, Event, Events, Gate, Hello, Network, Options, Refusal, RefusalCode, Role};
+use crate::transport::{
+    DurableState, Events, Gate, Hello, Network, NetworkEvent, NetworkOptions, Refusal, RefusalCode, Role,
+};
 
 pub const CLUSTER: &str = "shop";
 
@@ -33,7 +35,7 @@ pub struct Cluster {
     pub living: RefCell<Vec<u64>>,
     pub leader: RefCell<(NodeId, String)>,
     /// What the status names.
-    pub peers: RefCell<Vec<Peer>>,
+    pub peers: RefCell<Vec<ListedPeer>>,
 }
 
 impl Cluster {
@@ -132,7 +134,7 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn start(id: NodeId, cluster: &Rc<Cluster>, options: Options) -> Rc<Self> {
+    pub fn start(id: NodeId, cluster: &Rc<Cluster>, options: NetworkOptions) -> Rc<Self> {
         let wake = Arc::new(Notify::new());
         let events = Events::new(wake.clone());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -193,8 +195,8 @@ impl Host {
             self.events.take(&mut events);
             for event in events.drain(..) {
                 match event {
-                    Event::Client { connection, requests } => self.answer(connection, &requests),
-                    Event::ClientLeft { connection, .. } => {
+                    NetworkEvent::Client { connection, requests } => self.answer(connection, &requests),
+                    NetworkEvent::ClientLeft { connection, .. } => {
                         self.open.borrow_mut().remove(&connection);
                     }
                     _ => {}
@@ -209,16 +211,16 @@ impl Host {
     }
 
     fn answer(&self, connection: u64, requests: &Requests) {
-        if requests.iter().all(|request| matches!(request, Request::AnsweredBelow(_))) {
+        if requests.iter().all(|request| matches!(request, ClientRequest::AnsweredBelow(_))) {
             self.floors_alone.set(self.floors_alone.get() + 1);
         }
         let network = self.network.borrow();
         let reply = |answer: Reply<'_>| network.send_to_client(connection, answer);
         for request in requests.iter() {
             match request {
-                Request::Open { session, .. } => self.open(connection, session, &reply),
-                Request::AnsweredBelow(_) => {}
-                Request::Propose { number, payload, .. } => {
+                ClientRequest::Open { session, .. } => self.open(connection, session, &reply),
+                ClientRequest::AnsweredBelow(_) => {}
+                ClientRequest::Propose { number, payload, .. } => {
                     self.proposed.borrow_mut().push(number);
                     let Some(session) = self.open.borrow().get(&connection).copied() else { continue };
                     if !matches!(self.quirk.get(), Quirk::Ignores | Quirk::Hangs | Quirk::LacksLeader) {
@@ -228,21 +230,21 @@ impl Host {
                         }
                     }
                 }
-                Request::Ask { call, ask: Ask::Status, .. } => {
+                ClientRequest::Ask { call, ask: ClientAsk::Status, .. } => {
                     let commit = u64::from(self.quirk.get() == Quirk::Hangs);
                     let leader = u64::from(self.quirk.get() != Quirk::LacksLeader);
                     let peers = self.cluster.peers.borrow().clone();
                     let status = Status { id: self.id, term: 3, commit, leader, peers, ..Status::default() };
                     reply(Reply::Answered { call, index: 0, answer: &status.encode_to_vec() });
                 }
-                Request::Ask { call, ask, .. } => {
+                ClientRequest::Ask { call, ask, .. } => {
                     self.asked.borrow_mut().push(format!("{ask:?}"));
                     if self.quirk.get() != Quirk::Hangs {
                         self.answer_ask(call, &ask, &reply);
                     }
                 }
                 other => {
-                    if other == Request::Follow {
+                    if other == ClientRequest::Follow {
                         self.following.borrow_mut().push(connection);
                     }
                     self.asked.borrow_mut().push(format!("{other:?}"));
@@ -266,18 +268,18 @@ impl Host {
         reply(Reply::Open { session, applied: self.cluster.index(), payload_bytes_max: 1 << 20 });
     }
 
-    fn answer_ask(&self, call: u64, ask: &Ask<'_>, reply: &impl Fn(Reply<'_>)) {
+    fn answer_ask(&self, call: u64, ask: &ClientAsk<'_>, reply: &impl Fn(Reply<'_>)) {
         let index = self.cluster.index();
         let answer = match ask {
-            Ask::Barrier => Vec::new(),
-            Ask::Range { after, .. } => encode_range(&Err(*after + 1)),
-            Ask::WatchHolders { .. } => encode_claims(&ClaimAnswer::Holders(Vec::new())),
-            Ask::Query { payload: b"wrong", .. } => {
+            ClientAsk::Barrier => Vec::new(),
+            ClientAsk::Range { after, .. } => encode_range(&Err(*after + 1)),
+            ClientAsk::WatchHolders { .. } => encode_claims(&ClaimAnswer::Holders(Vec::new())),
+            ClientAsk::Query { payload: b"wrong", .. } => {
                 return reply(Reply::Failed { call, problem: Problem::Refused, reason: "it is not known" });
             }
-            Ask::Query { payload, .. } => payload.to_vec(),
+            ClientAsk::Query { payload, .. } => payload.to_vec(),
             // Never answered.
-            Ask::WatchClaim { .. } | Ask::Locks { .. } | Ask::Status => return,
+            ClientAsk::WatchClaim { .. } | ClientAsk::Locks { .. } | ClientAsk::Status => return,
         };
         reply(Reply::Answered { call, index, answer: &answer });
     }

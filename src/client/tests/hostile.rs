@@ -6,7 +6,7 @@ use tokio::net::TcpStream;
 use super::*;
 use crate::transport::client::messages::Reply as Message;
 use crate::transport::handshake::{encode_offer, HandshakeOffer};
-use crate::transport::wire::{begin, end, Kind as Frame, HANDSHAKE_BYTES_MAX, HEADER_LEN, PROTOCOL_VERSION};
+use crate::transport::wire::{begin, end, FrameKind, HANDSHAKE_BYTES_MAX, HEADER_LEN, PROTOCOL_VERSION};
 use crate::transport::{DurableState, Hello, Role};
 
 /// After the handshake, this host sends these bytes whatever it receives, and then nothing more.
@@ -44,12 +44,12 @@ async fn handshake(stream: &mut TcpStream) -> std::io::Result<()> {
     let length = u32::from_le_bytes([front[0], front[1], front[2], front[3]]) as usize;
     assert!(length < HANDSHAKE_BYTES_MAX);
     stream.read_exact(&mut vec![0; length]).await?;
-    stream.write_all(&encode_offer(Frame::Welcome, &HandshakeOffer::new(welcome)).unwrap()).await?;
+    stream.write_all(&encode_offer(FrameKind::Welcome, &HandshakeOffer::new(welcome)).unwrap()).await?;
     // The client's confirmation of the handshake.
     stream.read_exact(&mut front).await.map(drop)
 }
 
-fn frame(kind: Frame, messages: &[Message<'_>]) -> Vec<u8> {
+fn frame(kind: FrameKind, messages: &[Message<'_>]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let start = begin(&mut bytes, PROTOCOL_VERSION, kind, 0);
     messages.iter().for_each(|message| message.put(&mut bytes));
@@ -60,10 +60,10 @@ fn frame(kind: Frame, messages: &[Message<'_>]) -> Vec<u8> {
 #[test]
 fn a_client_leaves_a_host_that_is_silent_or_breaks_the_protocol() {
     let opened = Message::Open { session: 1, applied: 0, payload_bytes_max: 1 << 20 };
-    let open = || frame(Frame::ClientAnswer, &[opened]);
-    let huge = [&[0xff; 4][..], &[PROTOCOL_VERSION, Frame::ClientAnswer as u8], &[0; 8]].concat();
+    let open = || frame(FrameKind::ClientAnswer, &[opened]);
+    let huge = [&[0xff; 4][..], &[PROTOCOL_VERSION, FrameKind::ClientAnswer as u8], &[0; 8]].concat();
     let damaged = {
-        let mut bytes = frame(Frame::ClientAnswer, &[Message::Expired]);
+        let mut bytes = frame(FrameKind::ClientAnswer, &[Message::Expired]);
         *bytes.last_mut().unwrap() = 0x77;
         bytes
     };
@@ -74,11 +74,14 @@ fn a_client_leaves_a_host_that_is_silent_or_breaks_the_protocol() {
         ("garbage", vec![0xa5; 100]),
         ("a huge frame", [open(), huge].concat()),
         ("a damaged message", [open(), damaged].concat()),
-        ("a frame of another kind", [open(), frame(Frame::Raft, &[])].concat()),
+        ("a frame of another kind", [open(), frame(FrameKind::Raft, &[])].concat()),
         ("a session twice", [open(), open()].concat()),
-        ("no session", frame(Frame::ClientAnswer, &[Message::Open { session: 0, applied: 0, payload_bytes_max: 1 }])),
-        ("an end of no session", frame(Frame::ClientAnswer, &[Message::Expired])),
-        ("outcomes of nothing", [open(), frame(Frame::ClientAnswer, &[stray])].concat()),
+        (
+            "no session",
+            frame(FrameKind::ClientAnswer, &[Message::Open { session: 0, applied: 0, payload_bytes_max: 1 }]),
+        ),
+        ("an end of no session", frame(FrameKind::ClientAnswer, &[Message::Expired])),
+        ("outcomes of nothing", [open(), frame(FrameKind::ClientAnswer, &[stray])].concat()),
     ];
     run(async {
         for (case, reply) in cases {
@@ -88,7 +91,7 @@ fn a_client_leaves_a_host_that_is_silent_or_breaks_the_protocol() {
             let cluster = Rc::new(Cluster::default());
             // The client may keep the session id that the bad host has invented.
             cluster.living.borrow_mut().push(1);
-            let good = Host::start(1, &cluster, HostOptions::default());
+            let good = Host::start(1, &cluster, NetworkOptions::default());
             let mut options = options(vec![bad, at(&good)]);
             options.dialling.silence_timeout = Duration::from_secs(1);
             let mut app = App::new(options);

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::{go_on, GroupReport, Report, READ_BYTES};
-use crate::engine::command::{Command, Kind};
-use crate::engine::group_table::{Action, GroupTable};
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::group_table::{GroupTable, TableAction};
 use crate::engine::snapshot::Meta;
 use crate::engine::{GroupId, Opening, FIRST_GROUP};
 use crate::storage::disk::LogContents;
@@ -16,7 +16,7 @@ use crate::storage::GroupState;
 pub type GroupName = (String, String);
 
 /// The snapshots that the log names, by their groups.
-pub(super) type Snapshots = BTreeMap<GroupId, (SnapshotName, Meta)>;
+pub(super) type SnapshotsByGroup = BTreeMap<GroupId, (SnapshotName, Meta)>;
 
 impl Report {
     /// Reads all groups besides the first one, whose table of groups is `table`. If one of them has the name `wanted`, the
@@ -24,7 +24,7 @@ impl Report {
     pub(super) fn read_others(
         &mut self,
         log: &mut LogContents,
-        mut snapshots: Snapshots,
+        mut snapshots: SnapshotsByGroup,
         table: &GroupTable,
         wanted: Option<&GroupName>,
     ) {
@@ -77,9 +77,9 @@ fn created_by(log: &LogContents, group: GroupId) -> Option<GroupName> {
     log.groups.get(&FIRST_GROUP).filter(|first| is_there(first))?;
     let entries = log.reader.entries(FIRST_GROUP, group, group.saturating_add(1), READ_BYTES).ok()?;
     let data = entries.into_iter().next()?.data;
-    let command = Command::from_bytes(data).ok().filter(|command| Kind::Group.is_of(command.as_bytes()))?;
-    match Action::decode(command.payload())? {
-        Action::Create { kind, name, .. } => Some((kind, name)),
+    let command = Command::from_bytes(data).ok().filter(|command| CommandKind::Group.is_of(command.as_bytes()))?;
+    match TableAction::decode(command.payload())? {
+        TableAction::Create { kind, name, .. } => Some((kind, name)),
         _ => None,
     }
 }

@@ -12,7 +12,7 @@ use crate::driver::start::resume;
 use crate::driver::tests::options;
 use crate::driver::Listen;
 use crate::engine::command::Command;
-use crate::engine::group_table::Action;
+use crate::engine::group_table::TableAction;
 use crate::engine::{SessionFigures, BOOTSTRAP};
 use crate::node::identity::StartNonces;
 use crate::storage::snapshot::{FileState, Form, Head, SnapshotName};
@@ -21,7 +21,7 @@ use crate::storage::{GroupWrite, Opened, WriteBatch};
 const ID: u64 = 3;
 const IDENTITY: u128 = 0xabc;
 
-fn record(stage: Stage) -> NodeRecord {
+fn record(stage: FormationStage) -> NodeRecord {
     let (cluster, peers) = ("test".to_owned(), BTreeMap::new());
     NodeRecord {
         id: ID,
@@ -38,7 +38,7 @@ fn record(stage: Stage) -> NodeRecord {
 }
 
 fn formed() -> NodeRecord {
-    record(Stage::Formed([(1, 7), (2, 8), (ID, IDENTITY)].into()))
+    record(FormationStage::Formed([(1, 7), (2, 8), (ID, IDENTITY)].into()))
 }
 
 fn command(index: u64, boot: u64, number: u64) -> Entry {
@@ -149,7 +149,7 @@ fn a_directory_is_shown_from_its_snapshot_on() {
 
 #[test]
 fn before_the_cluster_is_formed_nothing_is_replicated() {
-    for stage in [Stage::Unformed, Stage::Prepared([(1, 7), (2, 8), (ID, IDENTITY)].into())] {
+    for stage in [FormationStage::Unformed, FormationStage::Prepared([(1, 7), (2, 8), (ID, IDENTITY)].into())] {
         let home = directory(|opened| {
             let entries = Vec::new();
             let hard_state = Some(HardState { term: 1, vote: 0, commit: 1 });
@@ -253,8 +253,8 @@ fn only_file(dir: &Path) -> std::path::PathBuf {
 fn a_group_is_named_although_its_creation_is_not_noted_as_committed_and_its_log_is_checked() {
     for (commit, is_sound) in [(2, true), (50, false)] {
         let home = directory(|opened| {
-            let name = Action::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 };
-            let mut create = Command::of(Kind::Group, &name.encode());
+            let name = TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 };
+            let mut create = Command::of(CommandKind::Group, &name.encode());
             create.set_origin(ID, 4, 3);
             create.set_floor(1);
             create.set_nonce(9);

@@ -11,17 +11,17 @@ use self::backup::Backups;
 use super::Driver;
 use crate::clock;
 use crate::engine::clients::{self, CLIENT_BIT};
-use crate::engine::command::{Command, Kind};
+use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::{self, HeldClaim};
 use crate::engine::formation::Identity;
 use crate::engine::membership::{decode_changes, is_guarded, Change, Metadata};
 use crate::engine::{membership, CallEnd, Failure, GroupId, NodeId, Token, FIRST_GROUP};
 use crate::node::initiative::{runs_under, NAME};
 use crate::port::{Ended, PeerStatus, DRIVER_TOKEN};
-use crate::transport::admin::clients::{Client, ClientConnection, Clients};
+use crate::transport::admin::clients::{ClientConnection, ClientList, ListedClient};
 use crate::transport::admin::messages::{
-    Answer, Ask, Changed, GroupPiece, Join, Joined, Member, Members, Peer, Problem, ProblemKind, Release, Request,
-    Response, Status, Wanted,
+    AdminAsk, AdminRequest, Answer, Changed, GroupPiece, Join, Joined, ListedPeer, Member, MemberList, Problem,
+    ProblemKind, Release, Response, Status, Wanted,
 };
 
 /// The request to answer.
@@ -70,30 +70,32 @@ impl AdminCalls {
 
 impl Driver {
     /// Handles a request of a tool.
-    pub(super) fn take_request(&mut self, connection: u64, request: Request) {
-        let Request { number, timeout_ms, ask } = request;
+    pub(super) fn take_request(&mut self, connection: u64, request: AdminRequest) {
+        let AdminRequest { number, timeout_ms, ask } = request;
         let caller = Caller { connection, number };
         if self.node.is_closing() {
             return self.answer(caller, Err(Problem::new(ProblemKind::Closed, "this node closes: ask another one")));
         }
         let deadline_ns = clock::boottime_ns().saturating_add(timeout_ms.saturating_mul(1_000_000));
         let answer = match ask {
-            Some(Ask::Status(())) => Ok(Answer::Status(Box::new(self.status_for_operators()))),
-            Some(Ask::Members(())) => Ok(Answer::Members(self.members_for_operators())),
-            Some(Ask::Clients(())) => Ok(Answer::Clients(self.clients_for_operators())),
-            Some(Ask::Locks(Wanted { most, name })) => {
+            Some(AdminAsk::Status(())) => Ok(Answer::Status(Box::new(self.status_for_operators()))),
+            Some(AdminAsk::Members(())) => Ok(Answer::Members(self.members_for_operators())),
+            Some(AdminAsk::Clients(())) => Ok(Answer::Clients(self.clients_for_operators())),
+            Some(AdminAsk::Locks(Wanted { most, name })) => {
                 Ok(Answer::Locks(self.node.replica.locks_for_people(most, &name)))
             }
-            Some(Ask::Groups(wanted)) => Ok(Answer::Groups(self.groups_for_operators(wanted))),
-            Some(Ask::Snapshot(())) => return self.take_snapshot(caller, FIRST_GROUP, deadline_ns),
-            Some(Ask::Backup(is_stale)) => return self.back_up(caller, is_stale, deadline_ns),
-            Some(Ask::Piece(offset)) => return self.read_backup(caller, &GroupPiece { group: FIRST_GROUP, offset }),
-            Some(Ask::GroupBackup(wanted)) => return self.back_up_group(caller, &wanted, deadline_ns),
-            Some(Ask::GroupPiece(wanted)) => return self.read_backup(caller, &wanted),
-            Some(Ask::TransferLeader(to)) => return self.transfer(caller, FIRST_GROUP, to, deadline_ns),
-            Some(Ask::Release(release)) => return self.release(caller, FIRST_GROUP, release, deadline_ns),
-            Some(Ask::InGroup(request)) => return self.take_group_request(caller, request, deadline_ns),
-            Some(Ask::Change(change)) => match self.check_changes(&change.encoded) {
+            Some(AdminAsk::Groups(wanted)) => Ok(Answer::Groups(self.groups_for_operators(wanted))),
+            Some(AdminAsk::Snapshot(())) => return self.take_snapshot(caller, FIRST_GROUP, deadline_ns),
+            Some(AdminAsk::Backup(is_stale)) => return self.back_up(caller, is_stale, deadline_ns),
+            Some(AdminAsk::Piece(offset)) => {
+                return self.read_backup(caller, &GroupPiece { group: FIRST_GROUP, offset })
+            }
+            Some(AdminAsk::GroupBackup(wanted)) => return self.back_up_group(caller, &wanted, deadline_ns),
+            Some(AdminAsk::GroupPiece(wanted)) => return self.read_backup(caller, &wanted),
+            Some(AdminAsk::TransferLeader(to)) => return self.transfer(caller, FIRST_GROUP, to, deadline_ns),
+            Some(AdminAsk::Release(release)) => return self.release(caller, FIRST_GROUP, release, deadline_ns),
+            Some(AdminAsk::InGroup(request)) => return self.take_group_request(caller, request, deadline_ns),
+            Some(AdminAsk::Change(change)) => match self.check_changes(&change.encoded) {
                 Ok(changes) => {
                     let is_guarded = is_guarded(&change.encoded);
                     tracing::info!(node = self.id, ?changes, is_guarded, "an operator changes the members");
@@ -105,7 +107,7 @@ impl Driver {
                 }
                 Err(problem) => Err(problem),
             },
-            Some(Ask::Join(join)) => match self.check_join(&join) {
+            Some(AdminAsk::Join(join)) => match self.check_join(&join) {
                 Ok(change) => {
                     tracing::info!(node = self.id, "{:?} at {} asks to join the cluster", join.name, join.address);
                     let token = self.admin_calls.begin(caller);
@@ -200,12 +202,12 @@ impl Driver {
                      (--with-others)"
                 ));
             }
-            return Ok(Command::of(Kind::Client, &clients::Action::Close { client: owner }.encode()));
+            return Ok(Command::of(CommandKind::Client, &clients::SessionAction::Close { client: owner }.encode()));
         }
         if owner == me {
             return Ok(Command::of(
-                Kind::Coordination,
-                &coordination::Action::Release { claim: holder.claim }.encode(),
+                CommandKind::Coordination,
+                &coordination::CoordinationAction::Release { claim: holder.claim }.encode(),
             ));
         }
         let leader_address = self.node.address_of(owner, &self.network);
@@ -388,7 +390,7 @@ impl Driver {
         }
     }
 
-    fn clients_for_operators(&self) -> Clients {
+    fn clients_for_operators(&self) -> ClientList {
         let ns = |ago: Duration| u64::try_from(ago.as_nanos()).unwrap_or(u64::MAX);
         let connections = self.node.connected_clients().map(|(connection, session, connected, idle)| {
             let address = self.network.client_address(connection);
@@ -396,15 +398,15 @@ impl Driver {
         });
         let (mut connections, now_ns) =
             (connections.collect::<BTreeMap<_, _>>(), self.node.replica.engine.status().timestamp_ns);
-        let sessions = self.node.replica.engine.clients().renewed().map(|(session, renewed_ns)| Client {
+        let sessions = self.node.replica.engine.clients().renewed().map(|(session, renewed_ns)| ListedClient {
             session,
             silent_ns: now_ns.saturating_sub(renewed_ns),
             connection: connections.remove(&session),
         });
-        Clients::new(sessions.collect())
+        ClientList::new(sessions.collect())
     }
 
-    fn members_for_operators(&self) -> Members {
+    fn members_for_operators(&self) -> MemberList {
         let conf = self.node.replica.engine.conf_state();
         let member = |(id, member): (&NodeId, &membership::Member)| Member {
             id: *id,
@@ -415,7 +417,7 @@ impl Driver {
             connected: *id == self.id || self.network.connected(*id),
         };
         let membership = self.node.replica.engine.membership();
-        Members {
+        MemberList {
             leader: self.node.replica.engine.leader().0.unwrap_or_default(),
             members: membership.members.iter().map(member).collect(),
             incarnation: membership.incarnation,
@@ -423,9 +425,9 @@ impl Driver {
     }
 }
 
-fn peer(status: PeerStatus) -> Peer {
+fn peer(status: PeerStatus) -> ListedPeer {
     let PeerStatus { id, address, connected, trouble, matched, state, .. } = status;
-    Peer { id, address, connected, trouble, matched, state: state.map(str::to_owned) }
+    ListedPeer { id, address, connected, trouble, matched, state: state.map(str::to_owned) }
 }
 
 /// Returns the error that a tool gets for a failed call.

@@ -10,14 +10,14 @@ use crate::driver::persister::Persister;
 use crate::engine::NodeId;
 use crate::node::Task;
 use crate::storage::snapshot::{SnapshotName, SnapshotStore};
-use crate::storage::{Figures, StorageError};
+use crate::storage::{LogFigures, StorageError};
 
 pub(super) struct DataDir {
     pub persister: Persister,
     /// What to write in this round, before its messages are sent.
     pub tasks: Vec<Task>,
     /// Figures of the log after the last write.
-    pub figures: Figures,
+    pub figures: LogFigures,
     pub snapshots: Arc<dyn SnapshotStore>,
     /// Snapshots of the application that are being written to files.
     pub captures: Captures,
@@ -45,7 +45,7 @@ impl InUse {
 
 impl DataDir {
     pub fn new(persister: Persister, snapshots: Arc<dyn SnapshotStore>, captures: Captures) -> Self {
-        let (tasks, figures, removals) = (Vec::new(), Figures::default(), JoinSet::new());
+        let (tasks, figures, removals) = (Vec::new(), LogFigures::default(), JoinSet::new());
         Self { persister, tasks, figures, snapshots, captures, removals, in_use: Arc::default() }
     }
 

@@ -12,9 +12,9 @@ use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 use super::*;
 use crate::driver::options::Listen;
 use crate::driver::tests as driver_tests;
-use crate::engine::command::{Command, Kind};
-use crate::engine::formation::{Formation, Report, Stage};
-use crate::engine::group_table::Action;
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::formation::{Formation, FormationStage, Report};
+use crate::engine::group_table::TableAction;
 use crate::engine::membership::{encode_changes, Change, Membership};
 use crate::engine::snapshot::Meta;
 use crate::engine::{coordination, CallEnd, Failure, GroupId, Token, FIRST_GROUP};
@@ -23,7 +23,7 @@ use crate::node::tuning::tests::short;
 use crate::node::{Durable, DurableReadies, Tuning, APPLY_BYTES};
 use crate::port::{self, Completions, Cursor, Inbox, Proposal, Wake};
 use crate::storage::snapshot::{self, Form, Head};
-use crate::storage::{Figures, GroupState, LogWriter, Opened, WriteBatch};
+use crate::storage::{GroupState, LogFigures, LogWriter, Opened, WriteBatch};
 use crate::test_log::TestLog;
 use crate::transport::client::messages::{self, Requests};
 use crate::transport::{DurableState, Hello, Role};
@@ -47,12 +47,12 @@ fn tuning() -> Tuning {
 }
 
 /// The options of node 1 in a cluster of this size, whose other nodes do not exist.
-fn options(nodes: u64) -> Options {
+fn options(nodes: u64) -> NodeOptions {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut members = BTreeMap::from([(1, listener.local_addr().unwrap().to_string())]);
     // No process listens at port 1.
     members.extend((2..=nodes).map(|id| (id, format!("127.0.0.{id}:1"))));
-    Options { tuning: tuning(), ..driver_tests::options(1, &members, Listen::Socket(listener), None) }
+    NodeOptions { tuning: tuning(), ..driver_tests::options(1, &members, Listen::Socket(listener), None) }
 }
 
 /// A log whose writes fail or wait when the test requires it.
@@ -79,7 +79,7 @@ impl LogWriter for Failing {
         self.writer.abandon();
     }
 
-    fn figures(&self) -> Figures {
+    fn figures(&self) -> LogFigures {
         self.writer.figures()
     }
 }
@@ -114,7 +114,7 @@ impl Rig {
     }
 
     /// The handshake of peer `id`.
-    fn hello(&self, id: NodeId, identity: u128, stage: Stage) -> Rc<Hello> {
+    fn hello(&self, id: NodeId, identity: u128, stage: FormationStage) -> Rc<Hello> {
         let members = Formation::members_text(&self.driver.options.members);
         Rc::new(Hello {
             cluster: CLUSTER.into(),
@@ -148,8 +148,8 @@ impl Rig {
     }
 
     fn up(&mut self, peer: NodeId, identity: u128) {
-        let hello = self.hello(peer, identity, Stage::Unformed);
-        self.driver.take_event(Event::Up { peer, hello, connection: 1 });
+        let hello = self.hello(peer, identity, FormationStage::Unformed);
+        self.driver.take_event(NetworkEvent::Up { peer, hello, connection: 1 });
     }
 
     /// Returns a node that is connected to node 2, and has learned from it that the cluster is formed.
@@ -157,8 +157,8 @@ impl Rig {
         let mut rig = Self::new(3);
         rig.up(2, 20);
         let identity = rig.driver.node.members.borrow().record.identity;
-        let formed = rig.hello(2, 20, Stage::Formed([(1, identity), (2, 20), (3, 30)].into()));
-        rig.driver.take_event(Event::Formation { from: 2, body: formed.formation.clone() });
+        let formed = rig.hello(2, 20, FormationStage::Formed([(1, identity), (2, 20), (3, 30)].into()));
+        rig.driver.take_event(NetworkEvent::Formation { from: 2, body: formed.formation.clone() });
         rig.until("formed", |rig| rig.driver.node.members.borrow().formation.is_formed()).await;
         rig
     }
@@ -166,20 +166,20 @@ impl Rig {
     /// Creates a group, once this node leads the first one.
     async fn group(&mut self, name: &str) -> GroupId {
         self.until("leads", |rig| rig.driver.node.replica.engine.status().applied == 2).await;
-        let create = Action::Create { kind: "rooms".into(), name: name.into(), replicas: 0 };
-        let command = Command::of(Kind::Group, &create.encode());
+        let create = TableAction::Create { kind: "rooms".into(), name: name.into(), replicas: 0 };
+        let command = Command::of(CommandKind::Group, &create.encode());
         self.port.inbox.propose(Proposal { token: 0, command, deadline_ns: None });
         self.until("created", |rig| rig.driver.node.group(3).is_some()).await;
         3
     }
 
-    fn client(&mut self, connection: u64, request: &messages::Request<'_>) {
+    fn client(&mut self, connection: u64, request: &messages::ClientRequest<'_>) {
         let requests = Requests::of(std::slice::from_ref(request));
-        self.driver.take_event(Event::Client { connection, requests });
+        self.driver.take_event(NetworkEvent::Client { connection, requests });
     }
 
     fn raft(&mut self, from: NodeId, messages: Vec<Message>) {
-        self.driver.take_event(Event::Raft { from, group: FIRST_GROUP, messages });
+        self.driver.take_event(NetworkEvent::Raft { from, group: FIRST_GROUP, messages });
     }
 
     /// Runs one round in which the clock ticks.
@@ -240,8 +240,8 @@ fn m1_an_unformed_node_answers_no_raft_message() {
         // Once the cluster is formed, it answers.
         let identity = rig.driver.node.members.borrow().record.identity;
         let all = [(1, identity), (2, 20), (3, 30)].into();
-        let formed = rig.hello(2, 20, Stage::Formed(all));
-        rig.driver.take_event(Event::Formation { from: 2, body: formed.formation.clone() });
+        let formed = rig.hello(2, 20, FormationStage::Formed(all));
+        rig.driver.take_event(NetworkEvent::Formation { from: 2, body: formed.formation.clone() });
         rig.until("formed", |rig| rig.driver.node.members.borrow().formation.is_formed()).await;
         rig.raft(2, vec![message(MessageType::MsgRequestVote, 6)]);
         rig.ticks(1).await;
@@ -265,7 +265,7 @@ fn d1_a_start_removes_no_snapshot_before_the_log_that_does_not_name_it_is_durabl
     });
     let drawn = |nonce| StartNonces { identity: 10, nonce, seed: 0 };
     let mut record = NodeRecord::boot(None, 1, CLUSTER, &drawn(1), 0).unwrap();
-    record.stage = Stage::Formed([(1, 10)].into());
+    record.stage = FormationStage::Formed([(1, 10)].into());
     opened.node_records.extend([record.as_stored()]);
     let mut state = GroupState { truncated: (8, 1), last_index: 8, ..Default::default() };
     (state.hard_state.term, state.hard_state.commit) = (1, 8);
@@ -297,7 +297,7 @@ fn m2_a_removed_node_runs_until_a_member_reports_its_removal() {
             .membership()
             .plan(&rig.driver.node.replica.engine.conf_state(), &[Change::Remove(1)])
             .unwrap();
-        let mut command = Command::of(Kind::Membership, &encode_changes(&[Change::Remove(1)], false));
+        let mut command = Command::of(CommandKind::Membership, &encode_changes(&[Change::Remove(1)], false));
         command.set_origin(2, 1, 1);
         let mut entry = Entry { index: 2, term: 5, ..Default::default() };
         entry.set_entry_type(EntryType::EntryConfChangeV2);
@@ -312,10 +312,10 @@ fn m2_a_removed_node_runs_until_a_member_reports_its_removal() {
         rig.ticks(1).await;
         assert_eq!(rig.driver.node.replica.engine.status().term, 6);
 
-        let mut report = Report::decode(&rig.hello(2, 20, Stage::Unformed).formation).unwrap();
+        let mut report = Report::decode(&rig.hello(2, 20, FormationStage::Unformed).formation).unwrap();
         report.stage = rig.driver.node.members.borrow().record.stage.clone();
         report.membership = Some(rig.driver.node.replica.engine.membership().clone());
-        rig.driver.take_event(Event::Formation { from: 2, body: report.encode() });
+        rig.driver.take_event(NetworkEvent::Formation { from: 2, body: report.encode() });
         assert!(matches!(rig.tick().await, Err(Stop::Ended(Ended::Removed))));
     });
 }
@@ -326,7 +326,7 @@ fn the_status_shows_a_change_of_the_members_that_is_applied_and_not_durable_yet(
         let mut rig = Rig::formed_of_three().await;
         let metadata = BTreeMap::from([("zone".to_string(), "b".to_string())]);
         let change = Change::Update { id: 3, identity: 0, address: String::new(), metadata: Some(metadata.clone()) };
-        let mut command = Command::of(Kind::Membership, &encode_changes(&[change], false));
+        let mut command = Command::of(CommandKind::Membership, &encode_changes(&[change], false));
         command.set_origin(2, 1, 1);
         let entry = Entry { index: 2, term: 5, data: command.into_bytes(), ..Default::default() };
         rig.raft(2, vec![Message { entries: vec![entry], commit: 1, ..message(MessageType::MsgAppend, 5) }]);
@@ -352,20 +352,20 @@ fn a_client_that_may_only_read_ends_no_session_of_another() {
         let clients = |rig: &Rig| rig.driver.node.replica.engine.status().clients;
         rig.until("leads", |rig| rig.driver.node.replica.engine.status().applied == 2).await;
         let ttl_ns = 60_000_000_000;
-        rig.client(1, &messages::Request::Open { session: 0, ttl_ns });
+        rig.client(1, &messages::ClientRequest::Open { session: 0, ttl_ns });
         rig.until("opened", |rig| clients(rig) == 1).await;
         let (session, _) = rig.driver.node.replica.engine.clients().renewed().next().unwrap();
-        rig.client(2, &messages::Request::Open { session, ttl_ns });
+        rig.client(2, &messages::ClientRequest::Open { session, ttl_ns });
         rig.port.cursor.set_applied(u64::MAX);
         rig.until("both have a session", |rig| {
             let (clients, calls, _) = rig.driver.node.measured_for_clients();
             (clients, calls) == (2, 0)
         })
         .await;
-        rig.client(2, &messages::Request::Close);
+        rig.client(2, &messages::ClientRequest::Close);
         rig.ticks(5).await;
         assert_eq!(clients(&rig), 1);
-        rig.client(1, &messages::Request::Close);
+        rig.client(1, &messages::ClientRequest::Close);
         rig.until("closed", |rig| clients(rig) == 0).await;
     });
 }
@@ -376,7 +376,7 @@ fn g3_a_group_without_an_application_rests_after_the_node_has_renewed_its_locks(
     run(async {
         let mut rig = Rig::new(1);
         let group = rig.group("lobby").await;
-        let command = Command::of(Kind::Coordination, &coordination::Action::Renew.encode());
+        let command = Command::of(CommandKind::Coordination, &coordination::CoordinationAction::Renew.encode());
         rig.driver.node.engine_of(group).unwrap().handle_proposal(Token::MAX, command, u64::MAX);
         rig.until("applied", |rig| rig.driver.node.group(group).unwrap().engine.status().applied == 3).await;
         rig.until("at rest", |rig| !rig.driver.node.is_group_awake(group)).await;
@@ -442,13 +442,18 @@ fn m1_a_peer_that_went_away_before_it_stored_anything_may_come_back_with_another
     run(async {
         let mut rig = Rig::new(3);
         rig.up(2, 20);
-        rig.driver.take_event(Event::Down { peer: 2, reason: "it was wiped".into(), clean: false });
+        rig.driver.take_event(NetworkEvent::Down { peer: 2, reason: "it was wiped".into(), clean: false });
         rig.up(3, 30);
         rig.ticks(5).await;
-        assert_eq!(rig.driver.node.members.borrow().formation.stage(), &Stage::Unformed, "node 2 is not there");
+        assert_eq!(
+            rig.driver.node.members.borrow().formation.stage(),
+            &FormationStage::Unformed,
+            "node 2 is not there"
+        );
         assert_eq!(rig.driver.node.members.borrow().formation.missing(), [2]);
         rig.up(2, 21);
-        rig.until("prepared", |rig| rig.driver.node.members.borrow().formation.stage() != &Stage::Unformed).await;
+        rig.until("prepared", |rig| rig.driver.node.members.borrow().formation.stage() != &FormationStage::Unformed)
+            .await;
         let members = rig.driver.node.members.borrow();
         assert_eq!(members.formation.stage().identities().unwrap()[&2], 21);
     });
@@ -529,7 +534,7 @@ fn every_message_that_panics_raft_rs_is_dropped_and_both_sides_log_it() {
         }
         for _ in 0..20 {
             let reason = "a field has a value".to_owned();
-            rig.driver.take_event(Event::Dropped { from: 2, group: FIRST_GROUP, reason });
+            rig.driver.take_event(NetworkEvent::Dropped { from: 2, group: FIRST_GROUP, reason });
         }
     });
     let here = log.lines("what node 2 sends is dropped: ");
@@ -655,8 +660,8 @@ fn c1_applications_of_groups_share_their_room_and_none_holds_up_another() {
         let mut rig = Rig::new(1);
         rig.until("leads", |rig| rig.driver.node.replica.engine.status().applied == 2).await;
         for number in 0..GROUPS {
-            let create = Action::Create { kind: "rooms".into(), name: number.to_string(), replicas: 0 };
-            let command = Command::of(Kind::Group, &create.encode());
+            let create = TableAction::Create { kind: "rooms".into(), name: number.to_string(), replicas: 0 };
+            let command = Command::of(CommandKind::Group, &create.encode());
             rig.port.inbox.propose(Proposal { token: number, command, deadline_ns: None });
         }
         let ids = 3..3 + GROUPS;

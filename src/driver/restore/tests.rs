@@ -9,7 +9,7 @@ use crate::driver::start::resume;
 use crate::driver::tests::options;
 use crate::driver::Listen;
 use crate::engine::command::Command;
-use crate::engine::coordination::{Action, ClaimAnswer, Coordination, LogPosition};
+use crate::engine::coordination::{ClaimAnswer, Coordination, CoordinationAction, LogPosition};
 use crate::engine::group_table::Group;
 use crate::engine::membership::{Membership, RECOVERY_SHIFT};
 use crate::engine::snapshot::Meta;
@@ -28,7 +28,8 @@ const NOW_NS: u64 = (EPOCH_S * 1_000_000_000) + 151 * DAY_NS;
 fn acquire(coordination: &mut Coordination, owner: NodeId, position: LogPosition, name: &str) -> u64 {
     let mut command = Command::new(b"");
     command.set_origin(owner, 1, 1);
-    let action = Action::Acquire { claim: 1, name: name.into(), permits: 1, ttl_ns: u64::MAX, note: String::new() };
+    let action =
+        CoordinationAction::Acquire { claim: 1, name: name.into(), permits: 1, ttl_ns: u64::MAX, note: String::new() };
     match coordination.apply(position, &command.header(), action).0 {
         ClaimAnswer::Holds(token) => token,
         _ => 0,
@@ -202,7 +203,7 @@ fn what_another_process_has_begun_there_stays() {
 #[test]
 fn l1_locks_of_the_former_cluster_are_free_and_ticks_are_remembered() {
     let mut before = meta();
-    let tick = Action::Tick { claim: 1, at_ns: 60, is_replicated: false, is_done: true, keep_ns: 0 };
+    let tick = CoordinationAction::Tick { claim: 1, at_ns: 60, is_replicated: false, is_done: true, keep_ns: 0 };
     let mut command = Command::new(b"");
     command.set_origin(9, 1, 2);
     let position = LogPosition { index: 450, timestamp_ns: 6, recoveries: 2 };

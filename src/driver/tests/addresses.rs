@@ -10,7 +10,7 @@ fn move_all(hosts: BTreeMap<u64, Host>, dir: &Path, metadata: Option<&Metadata>)
     let members = ids.iter().copied().zip(members.into_values()).collect::<BTreeMap<_, _>>();
     let start = |(id, socket)| {
         let options = options(id, &members, Listen::Socket(socket), Some(dir));
-        (id, Host::start(Options { metadata: metadata.cloned(), ..options }))
+        (id, Host::start(NodeOptions { metadata: metadata.cloned(), ..options }))
     };
     ids.into_iter().zip(sockets).map(start).collect()
 }

@@ -4,21 +4,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
 use super::*;
-use crate::engine::command::Kind;
-use crate::engine::group_table::Action;
+use crate::engine::command::CommandKind;
+use crate::engine::group_table::TableAction;
 use crate::engine::membership::{self, encode_changes};
-use crate::transport::admin::client::{Call, CallError};
+use crate::transport::admin::client::{CallError, ToolCall};
 use crate::transport::admin::groups::{Filter, GroupAsk, GroupCounts, InGroup, ListGroups, ListedGroup};
-use crate::transport::admin::messages::{Answer, Ask, Change, Join, Members, Problem, ProblemKind, Status};
+use crate::transport::admin::messages::{
+    AdminAsk, Answer, Join, MemberChanges, MemberList, Problem, ProblemKind, Status,
+};
 
 type Outcome = Result<Answer, CallError>;
 
-fn begin(address: &str, ask: Ask, timeout: Duration) -> JoinHandle<Outcome> {
-    let call = Call { address: address.to_owned(), cluster: "test".into(), ask, timeout, tls: None };
+fn begin(address: &str, ask: AdminAsk, timeout: Duration) -> JoinHandle<Outcome> {
+    let call = ToolCall { address: address.to_owned(), cluster: "test".into(), ask, timeout, tls: None };
     thread::spawn(move || call.run(&AtomicBool::new(false)))
 }
 
-fn ask(address: &str, what: Ask) -> Outcome {
+fn ask(address: &str, what: AdminAsk) -> Outcome {
     begin(address, what, DEADLINE).join().unwrap()
 }
 
@@ -44,14 +46,14 @@ fn any_node_reports_its_status_and_the_members() {
     let (mut hosts, addresses) = cluster(3, None);
     let (leader, _) = led(&mut hosts);
     for (id, address) in &addresses {
-        let Ok(Answer::Status(status)) = ask(address, Ask::Status(())) else { panic!("no status") };
+        let Ok(Answer::Status(status)) = ask(address, AdminAsk::Status(())) else { panic!("no status") };
         let Status { cluster, role, leader: named, peers, .. } = &*status;
         assert_eq!((status.id, cluster.as_str(), *named, &status.address), (*id, "test", leader, address));
         assert_eq!(role == "leader", *id == leader, "{role}");
         assert_eq!(status.version, env!("CARGO_PKG_VERSION"));
         assert_eq!(peers.len(), 2);
         assert!(peers.iter().all(|peer| peer.matched.is_some() == (*id == leader)), "{peers:?}");
-        let Ok(Answer::Members(Members { leader: named, members, .. })) = ask(address, Ask::Members(())) else {
+        let Ok(Answer::Members(MemberList { leader: named, members, .. })) = ask(address, AdminAsk::Members(())) else {
             panic!("no members")
         };
         assert_eq!(named, leader);
@@ -66,10 +68,10 @@ fn an_unformed_node_lists_the_missing_founders() {
     let (mut sockets, members) = sockets(3);
     let mut host = Host::start(options(1, &members, Listen::Socket(sockets.remove(0)), None));
     host.until("listens", |host| host.listening);
-    let Ok(Answer::Status(status)) = ask(&members[&1], Ask::Status(())) else { panic!("no status") };
+    let Ok(Answer::Status(status)) = ask(&members[&1], AdminAsk::Status(())) else { panic!("no status") };
     assert_eq!((status.role.as_str(), status.leader), ("forming", 0));
     assert!(status.trouble.is_some_and(|trouble| trouble.contains("node 2") && trouble.contains("node 3")));
-    let (kind, problem) = problem(ask(&members[&1], Ask::TransferLeader(0)));
+    let (kind, problem) = problem(ask(&members[&1], AdminAsk::TransferLeader(0)));
     assert_eq!((kind, problem.leader), (ProblemKind::NotLeader, 0));
     assert!(problem.reason.contains("node 2"), "{}", problem.reason);
     host.close();
@@ -80,12 +82,12 @@ fn the_leader_hands_over_and_followers_name_the_leader() {
     let (mut hosts, addresses) = cluster(3, None);
     let (leader, others) = led(&mut hosts);
     let to = others[1];
-    let (kind, problem) = problem(ask(&addresses[&others[0]], Ask::TransferLeader(to)));
+    let (kind, problem) = problem(ask(&addresses[&others[0]], AdminAsk::TransferLeader(to)));
     assert_eq!((kind, problem.leader, &problem.leader_address), (ProblemKind::NotLeader, leader, &addresses[&leader]));
     assert!(problem.reason.contains(&format!("ask node {leader}")), "{}", problem.reason);
-    assert_eq!(ask(&problem.leader_address, Ask::TransferLeader(to)), Ok(Answer::Leads(to)));
+    assert_eq!(ask(&problem.leader_address, AdminAsk::TransferLeader(to)), Ok(Answer::Leads(to)));
     hosts.get_mut(&to).unwrap().until("leads", |host| host.leadership.leading_from.is_some());
-    let (kind, problem) = self::problem(ask(&addresses[&to], Ask::TransferLeader(9)));
+    let (kind, problem) = self::problem(ask(&addresses[&to], AdminAsk::TransferLeader(9)));
     assert_eq!(kind, ProblemKind::Refused);
     assert!(problem.reason.contains("node 9 is no voting member"), "{}", problem.reason);
 }
@@ -94,17 +96,17 @@ fn the_leader_hands_over_and_followers_name_the_leader() {
 fn what_a_node_cannot_do_is_refused() {
     let (mut hosts, addresses) = cluster(1, None);
     led(&mut hosts);
-    let (kind, problem) = self::problem(ask(&addresses[&1], Ask::Change(Change::default())));
+    let (kind, problem) = self::problem(ask(&addresses[&1], AdminAsk::Change(MemberChanges::default())));
     assert_eq!(kind, ProblemKind::Unsupported);
     assert!(problem.reason.contains("upgrade"), "{}", problem.reason);
-    let (kind, problem) = self::problem(ask(&addresses[&1], Ask::Join(Join::default())));
+    let (kind, problem) = self::problem(ask(&addresses[&1], AdminAsk::Join(Join::default())));
     assert_eq!(kind, ProblemKind::Refused);
     assert!(problem.reason.contains("its name"), "{}", problem.reason);
     let recover = encode_changes(&[membership::Change::Recover(1)], false);
-    let (kind, problem) = self::problem(ask(&addresses[&1], Ask::Change(Change { encoded: recover })));
+    let (kind, problem) = self::problem(ask(&addresses[&1], AdminAsk::Change(MemberChanges { encoded: recover })));
     assert_eq!(kind, ProblemKind::Refused);
     assert!(problem.reason.contains("aioraft recover"), "{}", problem.reason);
-    let (kind, problem) = self::problem(ask(&addresses[&1], Ask::Snapshot(())));
+    let (kind, problem) = self::problem(ask(&addresses[&1], AdminAsk::Snapshot(())));
     assert_eq!(kind, ProblemKind::Refused);
     assert!(problem.reason.contains("no snapshot()"), "{}", problem.reason);
 }
@@ -112,7 +114,8 @@ fn what_a_node_cannot_do_is_refused() {
 /// Starts a node whose application never provides a requested snapshot.
 fn slow_snapshots() -> (Host, String) {
     let (mut sockets, members) = sockets(1);
-    let options = Options { takes_snapshots: true, ..options(1, &members, Listen::Socket(sockets.remove(0)), None) };
+    let options =
+        NodeOptions { takes_snapshots: true, ..options(1, &members, Listen::Socket(sockets.remove(0)), None) };
     let mut host = Host::start(options);
     host.until("leads", |host| host.leadership.leading_from.is_some());
     (host, members[&1].clone())
@@ -121,11 +124,11 @@ fn slow_snapshots() -> (Host, String) {
 #[test]
 fn a_call_ends_at_its_deadline_and_holds_up_no_other() {
     let (mut host, address) = slow_snapshots();
-    let long = begin(&address, Ask::Snapshot(()), DEADLINE);
-    let (kind, problem) = problem(begin(&address, Ask::Snapshot(()), Duration::from_millis(200)).join().unwrap());
+    let long = begin(&address, AdminAsk::Snapshot(()), DEADLINE);
+    let (kind, problem) = problem(begin(&address, AdminAsk::Snapshot(()), Duration::from_millis(200)).join().unwrap());
     assert_eq!(kind, ProblemKind::TimedOut);
     assert!(problem.reason.contains("still being taken"), "{}", problem.reason);
-    assert!(matches!(ask(&address, Ask::Status(())), Ok(Answer::Status(_))));
+    assert!(matches!(ask(&address, AdminAsk::Status(())), Ok(Answer::Status(_))));
     host.propose(1, b"x");
     host.until("resolved", |host| host.resolved.contains_key(&1));
     assert!(host.failed.is_empty(), "an operator's call is none of the application's: {:?}", host.failed);
@@ -140,14 +143,19 @@ fn a_call_ends_at_its_deadline_and_holds_up_no_other() {
 fn a_call_whose_tool_has_gone_does_no_harm() {
     let (mut host, address) = slow_snapshots();
     let is_given_up = Arc::new(AtomicBool::new(false));
-    let call =
-        Call { address: address.clone(), cluster: "test".into(), ask: Ask::Snapshot(()), timeout: DEADLINE, tls: None };
+    let call = ToolCall {
+        address: address.clone(),
+        cluster: "test".into(),
+        ask: AdminAsk::Snapshot(()),
+        timeout: DEADLINE,
+        tls: None,
+    };
     let given_up = is_given_up.clone();
     let calling = thread::spawn(move || call.run(&given_up));
     host.until("is asked for a snapshot", |host| !host.captures.is_empty());
     is_given_up.store(true, Ordering::Relaxed);
     assert!(matches!(calling.join().unwrap(), Err(CallError::Lost(_))));
-    assert!(matches!(ask(&address, Ask::Status(())), Ok(Answer::Status(_))));
+    assert!(matches!(ask(&address, AdminAsk::Status(())), Ok(Answer::Status(_))));
     host.propose(1, b"x");
     host.until("resolved", |host| host.resolved.contains_key(&1));
     assert!(host.failed.is_empty(), "{:?}", host.failed);
@@ -161,7 +169,7 @@ fn a_node_asked_to_remove_itself_answers_even_if_a_peer_reports_the_removal_firs
         let (leader, others) = led(&mut hosts);
         let id = if removed == "leader" { leader } else { others[0] };
         let encoded = encode_changes(&[membership::Change::Remove(id)], false);
-        let answer = ask(&addresses[&id], Ask::Change(Change { encoded }));
+        let answer = ask(&addresses[&id], AdminAsk::Change(MemberChanges { encoded }));
         assert!(matches!(&answer, Ok(Answer::Changed(changed)) if changed.ids == [id]), "{answer:?}");
         let host = hosts.get_mut(&id).unwrap();
         host.until("stopped", |host| host.stopped.is_some());
@@ -171,8 +179,8 @@ fn a_node_asked_to_remove_itself_answers_even_if_a_peer_reports_the_removal_firs
 
 fn list_groups(address: &str, kind: &str, name: &str) -> Vec<ListedGroup> {
     let (address, filter) = (address.to_owned(), Filter { kind: kind.into(), name: name.into() });
-    let ask = Ask::Groups(ListGroups::default());
-    let call = Call { address, cluster: "test".into(), ask, timeout: DEADLINE, tls: None };
+    let ask = AdminAsk::Groups(ListGroups::default());
+    let call = ToolCall { address, cluster: "test".into(), ask, timeout: DEADLINE, tls: None };
     call.list_groups(&filter, &AtomicBool::new(false)).unwrap()
 }
 
@@ -184,20 +192,20 @@ fn all_groups_are_listed_and_the_status_counts_them() {
     let name = |number: u64| format!("{number:0>250}");
     for number in 1..=2_000 {
         let kind = if number % 2 == 0 { "even" } else { "odd" };
-        let action = Action::Create { kind: kind.into(), name: name(number), replicas: 0 };
-        let command = Command::of(Kind::Group, &action.encode());
+        let action = TableAction::Create { kind: kind.into(), name: name(number), replicas: 0 };
+        let command = Command::of(CommandKind::Group, &action.encode());
         hosts[&1].spawned.port.inbox.propose(port::Proposal { token: number, command, deadline_ns: None });
     }
     let all = GroupCounts { known: 2_000, copies: 2_000, led: 2_000, leaderless: 0, failed: 0 };
     let begun = Instant::now();
     loop {
-        let Ok(Answer::Status(status)) = ask(address, Ask::Status(())) else { panic!("no status") };
+        let Ok(Answer::Status(status)) = ask(address, AdminAsk::Status(())) else { panic!("no status") };
         if status.groups == Some(all) {
             break;
         }
         assert!(begun.elapsed() < DEADLINE, "{:?}", status.groups);
     }
-    let Ok(Answer::Groups(part)) = ask(address, Ask::Groups(ListGroups::default())) else { panic!("no groups") };
+    let Ok(Answer::Groups(part)) = ask(address, AdminAsk::Groups(ListGroups::default())) else { panic!("no groups") };
     assert!(part.is_cut, "one answer has no room for all");
     let listed = list_groups(address, "", "");
     assert_eq!(listed.iter().map(|it| it.name.clone()).collect::<Vec<_>>(), (1..=2_000).map(name).collect::<Vec<_>>());
@@ -207,7 +215,7 @@ fn all_groups_are_listed_and_the_status_counts_them() {
     assert_eq!(list_groups(address, "even", "199").len(), 5, "1990 to 1998");
     assert_eq!(list_groups(address, "eve", ""), []);
     let asked = InGroup { kind: "even".into(), name: "3".into(), ask: Some(GroupAsk::TransferLeader(0)) };
-    let (kind, problem) = problem(ask(address, Ask::InGroup(asked)));
+    let (kind, problem) = problem(ask(address, AdminAsk::InGroup(asked)));
     assert_eq!(kind, ProblemKind::Refused);
     assert!(problem.reason.contains(r#"no group "3" of "even""#), "{}", problem.reason);
 }
@@ -216,11 +224,11 @@ fn all_groups_are_listed_and_the_status_counts_them() {
 fn a_call_for_a_group_ends_when_the_group_is_removed() {
     let (host, address) = slow_snapshots();
     let port = host.spawned.port.clone();
-    let change = |token, action: Action| {
-        let command = Command::of(Kind::Group, &action.encode());
+    let change = |token, action: TableAction| {
+        let command = Command::of(CommandKind::Group, &action.encode());
         port.inbox.propose(port::Proposal { token, command, deadline_ns: None });
     };
-    change(1, Action::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 });
+    change(1, TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 });
     let begun = Instant::now();
     let group = loop {
         if let Some(lobby) = list_groups(&address, "rooms", "lobby").first() {
@@ -232,7 +240,7 @@ fn a_call_for_a_group_ends_when_the_group_is_removed() {
     let of_group = port.of_group(group, 1, Box::new(WakeTest(sender)));
     port.inbox.request(Request::OpenGroup { group, port: of_group.clone(), takes_snapshots: true });
     let asked = InGroup { kind: "rooms".into(), name: "lobby".into(), ask: Some(GroupAsk::Snapshot(())) };
-    let call = begin(&address, Ask::InGroup(asked), DEADLINE);
+    let call = begin(&address, AdminAsk::InGroup(asked), DEADLINE);
     // The application of the group never provides the snapshot.
     let mut queue = VecDeque::new();
     while !queue.iter().any(|completion| matches!(completion, Completion::Capture(_))) {
@@ -249,7 +257,7 @@ fn a_call_for_a_group_ends_when_the_group_is_removed() {
         }
         queue.extend(taken);
     }
-    change(2, Action::Remove { group });
+    change(2, TableAction::Remove { group });
     let (kind, problem) = problem(call.join().unwrap());
     assert_eq!((kind, problem.reason.as_str()), (ProblemKind::Refused, "the group was removed, with its state"));
     assert_eq!(host.close(), None);

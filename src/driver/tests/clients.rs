@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::client::{self, Address, Dialling};
-use crate::driver::faults::Faults;
+use crate::driver::faults::InjectedFaults;
 
 fn client(members: &BTreeMap<u64, String>) -> Host {
-    let options = client::Options {
+    let options = client::ClientOptions {
         addresses: members.values().cloned().map(Address::Tcp).collect(),
         dialling: Dialling::to("test".into(), None),
         session_ttl: DEADLINE,
@@ -30,11 +30,12 @@ fn together(hosts: &mut BTreeMap<u64, Host>, client: &mut Host, what: &str, done
 
 /// Ends the leader with `ends` while a client has many pending proposals. The client may be connected to the leader or
 /// to another node.
-fn goes_on_when_the_leader_ends(ends: impl FnOnce(&Faults, u64, Host)) {
+fn goes_on_when_the_leader_ends(ends: impl FnOnce(&InjectedFaults, u64, Host)) {
     let (sockets, members) = sockets(3);
-    let faults = Faults::new(1);
+    let faults = InjectedFaults::new(1);
     let start = |(socket, id)| {
-        let options = Options { faults: Some(faults.clone()), ..options(id, &members, Listen::Socket(socket), None) };
+        let options =
+            NodeOptions { faults: Some(faults.clone()), ..options(id, &members, Listen::Socket(socket), None) };
         (id, Host::start(options))
     };
     let mut hosts = sockets.into_iter().zip(1..).map(start).collect::<BTreeMap<_, _>>();

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 
-use super::{Action, Claim, ClaimId, Coordination, Holder, Name, Owner, Tick, Waiting};
+use super::{Claim, ClaimId, Coordination, CoordinationAction, Holder, Name, Owner, Tick, WaitingClaim};
 use crate::engine::NodeId;
 
-/// An [`Action`] in a command.
+/// An [`CoordinationAction`] in a command.
 #[derive(Clone, PartialEq, Message)]
-struct WireAction {
+struct WireCoordinationAction {
     #[prost(uint32, tag = "1")]
     verb: u32,
     #[prost(uint64, tag = "2")]
@@ -28,7 +28,7 @@ struct WireAction {
     is_done: bool,
 }
 
-/// Fields that later builds have added to [`WireAction`], in the same bytes. They are decoded separately. Older builds
+/// Fields that later builds have added to [`WireCoordinationAction`], in the same bytes. They are decoded separately. Older builds
 /// ignore them, so an invalid value must not make the action invalid: replicas of two builds would differ.
 #[derive(Clone, PartialEq, Message)]
 struct WireAddition {
@@ -38,30 +38,30 @@ struct WireAddition {
     note: String,
 }
 
-impl Action {
+impl CoordinationAction {
     /// Encodes it for a command's payload.
     pub fn encode(&self) -> Vec<u8> {
         let mut addition = WireAddition::default();
         let wire = match self.clone() {
             Self::Acquire { claim, name, permits, ttl_ns, note } => {
                 addition.note = note;
-                WireAction { verb: 1, claim, name, permits, ttl_ns, ..Default::default() }
+                WireCoordinationAction { verb: 1, claim, name, permits, ttl_ns, ..Default::default() }
             }
-            Self::Release { claim } => WireAction { verb: 2, claim, ..Default::default() },
-            Self::Renew => WireAction { verb: 3, ..Default::default() },
+            Self::Release { claim } => WireCoordinationAction { verb: 2, claim, ..Default::default() },
+            Self::Renew => WireCoordinationAction { verb: 3, ..Default::default() },
             Self::Tick { claim, at_ns, is_replicated, is_done, keep_ns } => {
                 addition.keep_ns = keep_ns;
-                WireAction { verb: 4, claim, at_ns, is_replicated, is_done, ..Default::default() }
+                WireCoordinationAction { verb: 4, claim, at_ns, is_replicated, is_done, ..Default::default() }
             }
-            Self::FinishTick { claim, at_ns } => WireAction { verb: 5, claim, at_ns, ..Default::default() },
+            Self::FinishTick { claim, at_ns } => WireCoordinationAction { verb: 5, claim, at_ns, ..Default::default() },
         };
         [wire.encode_to_vec(), addition.encode_to_vec()].concat()
     }
 
     /// Decodes [`Self::encode`]; `None` if it is invalid in this build.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let WireAction { verb, claim, name, permits, ttl_ns, at_ns, is_replicated, is_done } =
-            WireAction::decode(bytes).ok()?;
+        let WireCoordinationAction { verb, claim, name, permits, ttl_ns, at_ns, is_replicated, is_done } =
+            WireCoordinationAction::decode(bytes).ok()?;
         let WireAddition { keep_ns, note } = WireAddition::decode(bytes).unwrap_or_default();
         Some(match verb {
             1 if permits > 0 && ttl_ns > 0 => Self::Acquire { claim, name, permits, ttl_ns, note },
@@ -172,7 +172,7 @@ impl Coordination {
             for StoredClaim { id: claim, name, since, permits, ttl_ns, token, held_since_ns, note } in claims {
                 let state = names.entry(name.clone()).or_default();
                 let is_new = match token {
-                    0 => state.line.insert(since, Waiting { owner: id, claim, permits }).is_none(),
+                    0 => state.line.insert(since, WaitingClaim { owner: id, claim, permits }).is_none(),
                     token => {
                         state.holders.push(Holder { owner: id, claim, token });
                         true

@@ -3,12 +3,12 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::engine::command::Kind;
+use crate::engine::command::CommandKind;
 
 const TTL: u64 = 100;
 
 fn header(origin: NodeId, boot: u64) -> Header {
-    let kind = Kind::Coordination;
+    let kind = CommandKind::Coordination;
     Header { kind, origin, boot, number: 0, floor: 0, timestamp_ns: 0, wall_ns: 0, nonce: 0, client_header: None }
 }
 
@@ -17,7 +17,7 @@ fn header(origin: NodeId, boot: u64) -> Header {
 struct Log {
     table: Coordination,
     position: LogPosition,
-    events: Vec<Event>,
+    events: Vec<CoordinationEvent>,
 }
 
 impl Log {
@@ -26,7 +26,7 @@ impl Log {
         self
     }
 
-    fn act(&mut self, origin: NodeId, boot: u64, action: Action) -> ClaimAnswer {
+    fn act(&mut self, origin: NodeId, boot: u64, action: CoordinationAction) -> ClaimAnswer {
         self.position.index += 1;
         let (answer, events) = self.table.apply(self.position, &header(origin, boot), action);
         self.events = events;
@@ -37,16 +37,22 @@ impl Log {
         self.act(
             origin,
             1,
-            Action::Acquire { claim, name: "a".into(), permits, ttl_ns: TTL, note: format!("claim {claim}") },
+            CoordinationAction::Acquire {
+                claim,
+                name: "a".into(),
+                permits,
+                ttl_ns: TTL,
+                note: format!("claim {claim}"),
+            },
         )
     }
 
     fn release(&mut self, origin: NodeId, claim: ClaimId) {
-        assert_eq!(self.act(origin, 1, Action::Release { claim }), ClaimAnswer::Done);
+        assert_eq!(self.act(origin, 1, CoordinationAction::Release { claim }), ClaimAnswer::Done);
     }
 
     fn tick(&mut self, origin: NodeId, claim: ClaimId, at_ns: u64) -> ClaimAnswer {
-        self.act(origin, 1, Action::Tick { claim, at_ns, is_replicated: true, is_done: false, keep_ns: 0 })
+        self.act(origin, 1, CoordinationAction::Tick { claim, at_ns, is_replicated: true, is_done: false, keep_ns: 0 })
     }
 
     /// The nodes that hold the name, with their fencing tokens.
@@ -87,8 +93,8 @@ fn the_first_in_the_log_holds_and_the_others_follow_in_order() {
     assert_eq!(log.acquire(1, 7, 1), ClaimAnswer::Holds(1), "asked again, it is the same claim");
     log.release(1, 7);
     assert_eq!(log.holders(), [(2, 5)]);
-    assert_eq!(log.events[1], Event::Gone(1, 7));
-    assert!(log.events.contains(&Event::Holds(Holder { owner: 2, claim: 7, token: 5 })));
+    assert_eq!(log.events[1], CoordinationEvent::Gone(1, 7));
+    assert!(log.events.contains(&CoordinationEvent::Holds(Holder { owner: 2, claim: 7, token: 5 })));
     log.release(3, 7);
     log.release(2, 7);
     assert_eq!(log.table, Coordination::default(), "nothing stays behind");
@@ -116,17 +122,17 @@ fn l1_what_is_not_renewed_lapses_at_its_time_and_not_before() {
     let mut log = Log::default();
     log.at(50).acquire(1, 1, 1);
     log.at(60).acquire(2, 1, 1);
-    log.at(140).act(2, 1, Action::Renew);
+    log.at(140).act(2, 1, CoordinationAction::Renew);
     assert_eq!(log.table.lapses_ns(), 150);
     log.position.timestamp_ns = 149;
     assert_eq!(log.table.pass(log.position), []);
     log.position.index += 1;
     log.position.timestamp_ns = 150;
     let events = log.table.pass(log.position);
-    assert!(events.contains(&Event::Gone(1, 1)), "{events:?}");
+    assert!(events.contains(&CoordinationEvent::Gone(1, 1)), "{events:?}");
     assert_eq!(log.holders(), [(2, 4)]);
     assert_eq!(log.table.lapses_ns(), 240);
-    assert_eq!(log.at(170).act(1, 1, Action::Renew), ClaimAnswer::Done);
+    assert_eq!(log.at(170).act(1, 1, CoordinationAction::Renew), ClaimAnswer::Done);
     assert_eq!(log.table.answer_now(1, 1), ClaimAnswer::Lapsed, "too late is too late");
 }
 
@@ -134,7 +140,7 @@ fn l1_what_is_not_renewed_lapses_at_its_time_and_not_before() {
 fn l1_a_renewal_that_comes_when_its_claims_have_lapsed_does_not_revive_them() {
     let mut log = Log::default();
     log.at(0).acquire(1, 1, 1);
-    log.at(TTL).act(1, 1, Action::Renew);
+    log.at(TTL).act(1, 1, CoordinationAction::Renew);
     assert_eq!(log.holders(), []);
 }
 
@@ -143,7 +149,8 @@ fn a_new_start_frees_what_the_former_one_held_and_may_use_its_numbers() {
     let mut log = Log::default();
     log.acquire(1, 1, 1);
     log.acquire(2, 1, 1);
-    let again = Action::Acquire { claim: 1, name: "a".into(), permits: 1, ttl_ns: TTL, note: String::new() };
+    let again =
+        CoordinationAction::Acquire { claim: 1, name: "a".into(), permits: 1, ttl_ns: TTL, note: String::new() };
     assert_eq!(log.act(1, 2, again), ClaimAnswer::Waits);
     assert_eq!(log.holders(), [(2, 3)]);
 }
@@ -167,9 +174,9 @@ fn l2_a_tick_is_claimed_once_and_only_by_the_holder() {
         answer(900, 3, false, false),
         "its successor finds it not done, under the same token"
     );
-    assert_eq!(log.act(2, 1, Action::FinishTick { claim: 1, at_ns: 900 }), ClaimAnswer::Done);
+    assert_eq!(log.act(2, 1, CoordinationAction::FinishTick { claim: 1, at_ns: 900 }), ClaimAnswer::Done);
     assert_eq!(log.tick(2, 1, 0), answer(900, 3, true, false));
-    let ahead = Action::Tick { claim: 1, at_ns: 5000, is_replicated: false, is_done: true, keep_ns: 0 };
+    let ahead = CoordinationAction::Tick { claim: 1, at_ns: 5000, is_replicated: false, is_done: true, keep_ns: 0 };
     assert_eq!(log.act(2, 1, ahead), answer(5000, 11, true, true), "wall time is the caller's affair");
     log.release(2, 1);
     assert!(!log.table.is_empty(), "ticks outlive their claimants");
@@ -178,7 +185,7 @@ fn l2_a_tick_is_claimed_once_and_only_by_the_holder() {
 #[test]
 fn ticks_of_an_unused_timer_are_forgotten_at_their_time_and_not_before() {
     let mut log = Log::default();
-    let tick = |at_ns| Action::Tick { claim: 1, at_ns, is_replicated: true, is_done: true, keep_ns: 1000 };
+    let tick = |at_ns| CoordinationAction::Tick { claim: 1, at_ns, is_replicated: true, is_done: true, keep_ns: 1000 };
     log.at(10).acquire(1, 1, 1);
     log.act(1, 1, tick(10));
     log.at(20).release(1, 1);
@@ -188,7 +195,7 @@ fn ticks_of_an_unused_timer_are_forgotten_at_their_time_and_not_before() {
     assert!(!log.table.is_empty());
     // Who uses it again goes on behind the last tick, and it lives on.
     log.acquire(2, 1, 1);
-    log.at(1090).act(2, 1, Action::Renew);
+    log.at(1090).act(2, 1, CoordinationAction::Renew);
     let ClaimAnswer::Tick { tick: last, .. } = log.act(2, 1, tick(0)) else { panic!("it holds") };
     assert_eq!((last.at_ns, log.table.fading.len()), (10, 0));
     log.release(2, 1);
@@ -202,8 +209,9 @@ fn ticks_of_an_unused_timer_are_forgotten_at_their_time_and_not_before() {
 #[test]
 fn a_lost_answer_is_what_the_table_knows() {
     let mut log = Log::default();
-    let acquire = |claim| Action::Acquire { claim, name: "a".into(), permits: 1, ttl_ns: TTL, note: String::new() };
-    let tick = |at_ns| Action::Tick { claim: 1, at_ns, is_replicated: true, is_done: false, keep_ns: 0 };
+    let acquire =
+        |claim| CoordinationAction::Acquire { claim, name: "a".into(), permits: 1, ttl_ns: TTL, note: String::new() };
+    let tick = |at_ns| CoordinationAction::Tick { claim: 1, at_ns, is_replicated: true, is_done: false, keep_ns: 0 };
     log.at(1000).acquire(1, 1, 1);
     log.acquire(2, 1, 1);
     assert_eq!(log.table.answer_again(1, &acquire(1), 1000), ClaimAnswer::Holds(1));
@@ -217,7 +225,7 @@ fn a_lost_answer_is_what_the_table_knows() {
     log.release(1, 1);
     let ClaimAnswer::Tick { is_claimed, .. } = log.table.answer_again(2, &tick(900), 1000) else { panic!("it holds") };
     assert!(!is_claimed, "it was the one before");
-    assert_eq!(log.table.answer_again(2, &Action::Renew, 1000), ClaimAnswer::Done);
+    assert_eq!(log.table.answer_again(2, &CoordinationAction::Renew, 1000), ClaimAnswer::Done);
 }
 
 #[test]
@@ -235,35 +243,39 @@ fn m4_a_token_after_a_recovery_is_greater_than_any_before() {
 #[test]
 fn what_another_build_wrote_is_no_action() {
     for action in [
-        Action::Acquire { claim: 1, name: "a".into(), permits: 2, ttl_ns: 3, note: "why".into() },
-        Action::Release { claim: u64::MAX },
-        Action::Renew,
-        Action::Tick { claim: 1, at_ns: 2, is_replicated: true, is_done: false, keep_ns: 0 },
-        Action::FinishTick { claim: 1, at_ns: 2 },
+        CoordinationAction::Acquire { claim: 1, name: "a".into(), permits: 2, ttl_ns: 3, note: "why".into() },
+        CoordinationAction::Release { claim: u64::MAX },
+        CoordinationAction::Renew,
+        CoordinationAction::Tick { claim: 1, at_ns: 2, is_replicated: true, is_done: false, keep_ns: 0 },
+        CoordinationAction::FinishTick { claim: 1, at_ns: 2 },
     ] {
-        assert_eq!(Action::decode(&action.encode()), Some(action));
+        assert_eq!(CoordinationAction::decode(&action.encode()), Some(action));
     }
-    assert_eq!(Action::decode(b""), None);
-    assert_eq!(Action::decode(&[8, 99]), None);
-    let no_permits = Action::Acquire { claim: 1, name: "a".into(), permits: 0, ttl_ns: 3, note: String::new() };
-    assert_eq!(Action::decode(&no_permits.encode()), None);
+    assert_eq!(CoordinationAction::decode(b""), None);
+    assert_eq!(CoordinationAction::decode(&[8, 99]), None);
+    let no_permits =
+        CoordinationAction::Acquire { claim: 1, name: "a".into(), permits: 0, ttl_ns: 3, note: String::new() };
+    assert_eq!(CoordinationAction::decode(&no_permits.encode()), None);
 }
 
 /// Builds without notes pass them over, so that replicas of both hold, grant and tick alike.
 #[test]
 fn replicas_that_pass_over_what_was_added_decide_alike() {
     let note = [&[0x52, 3][..], b"why"].concat();
-    let noted = Action::Acquire { claim: 1, name: "a".into(), permits: 1, ttl_ns: TTL, note: "why".into() }.encode();
-    let plain = Action::Acquire { claim: 1, name: "a".into(), permits: 1, ttl_ns: TTL, note: String::new() }.encode();
+    let noted = CoordinationAction::Acquire { claim: 1, name: "a".into(), permits: 1, ttl_ns: TTL, note: "why".into() }
+        .encode();
+    let plain =
+        CoordinationAction::Acquire { claim: 1, name: "a".into(), permits: 1, ttl_ns: TTL, note: String::new() }
+            .encode();
     assert_eq!(noted, [plain.clone(), note].concat(), "the older fields come first, as they were");
     // An older build takes any of these: none may be a fault here. Cut off, of another type, and no UTF-8.
     for addition in [&[0x52, 2, 0xff, 0xfe][..], &[0x50, 7], &[0x4a, 1, 0]] {
-        let action = Action::decode(&[plain.as_slice(), addition].concat());
-        assert_eq!(action, Action::decode(&plain), "{addition:?}");
+        let action = CoordinationAction::decode(&[plain.as_slice(), addition].concat());
+        assert_eq!(action, CoordinationAction::decode(&plain), "{addition:?}");
     }
     let (mut one, mut other) = (Log::default(), Log::default());
     for (log, bytes) in [(&mut one, noted), (&mut other, plain)] {
-        let action = Action::decode(&bytes).unwrap();
+        let action = CoordinationAction::decode(&bytes).unwrap();
         assert_eq!(log.at(10).act(1, 1, action), ClaimAnswer::Holds(1));
         log.acquire(2, 1, 1);
         log.release(1, 1);
@@ -273,26 +285,22 @@ fn replicas_that_pass_over_what_was_added_decide_alike() {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Act(NodeId, Action),
+    Act(NodeId, CoordinationAction),
     Wait(u64),
     Restart(NodeId),
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let names = || prop_oneof![Just("a".to_owned()), Just("b".to_owned())];
-    let acquire = (1..6u64, names(), 1..3u32, 1..200u64).prop_map(|(claim, name, permits, ttl_ns)| Action::Acquire {
-        claim,
-        name,
-        permits,
-        ttl_ns,
-        note: String::new(),
+    let acquire = (1..6u64, names(), 1..3u32, 1..200u64).prop_map(|(claim, name, permits, ttl_ns)| {
+        CoordinationAction::Acquire { claim, name, permits, ttl_ns, note: String::new() }
     });
     let action = prop_oneof![
         4 => acquire,
-        3 => (1..6u64).prop_map(|claim| Action::Release { claim }),
-        2 => Just(Action::Renew),
-        1 => (1..6u64, 0..2000u64).prop_map(|(claim, at_ns)| Action::Tick { claim, at_ns, is_replicated: true, is_done: false, keep_ns: 0 }),
-        1 => (1..6u64, 0..2000u64).prop_map(|(claim, at_ns)| Action::FinishTick { claim, at_ns }),
+        3 => (1..6u64).prop_map(|claim| CoordinationAction::Release { claim }),
+        2 => Just(CoordinationAction::Renew),
+        1 => (1..6u64, 0..2000u64).prop_map(|(claim, at_ns)| CoordinationAction::Tick { claim, at_ns, is_replicated: true, is_done: false, keep_ns: 0 }),
+        1 => (1..6u64, 0..2000u64).prop_map(|(claim, at_ns)| CoordinationAction::FinishTick { claim, at_ns }),
     ];
     let step = prop_oneof![
         8 => (1..4u64, action).prop_map(|(origin, action)| Step::Act(origin, action)),
@@ -334,7 +342,7 @@ proptest! {
                     prop_assert!(name.holders.len() >= first.permits as usize, "{key} could move: {name:?}");
                 }
                 let token = name.holders.last().map_or(0, |holder| holder.token);
-                if log.events.iter().any(|event| matches!(event, Event::Holds(holder) if name.holders.contains(holder))) {
+                if log.events.iter().any(|event| matches!(event, CoordinationEvent::Holds(holder) if name.holders.contains(holder))) {
                     let before = newest.insert(key.clone(), token).unwrap_or(0);
                     prop_assert!(token > before || name.holders.len() > 1, "{key}: {before}, then {token}");
                 }

@@ -3,9 +3,9 @@
 
 use super::Engine;
 use crate::engine::calls::Waiter;
-use crate::engine::clients::Clients;
-use crate::engine::command::{Command, Header, Kind};
-use crate::engine::coordination::{ClaimAnswer, ClaimId, Coordination, Event};
+use crate::engine::clients::ClientSessions;
+use crate::engine::command::{Command, CommandKind, Header};
+use crate::engine::coordination::{ClaimAnswer, ClaimId, Coordination, CoordinationEvent};
 use crate::engine::group_table::GroupTable;
 use crate::engine::keys::KEYS_MAX;
 use crate::engine::leader_state::{LeaderState, TimeEntry};
@@ -52,18 +52,18 @@ impl Engine {
         self.applier.queue.alarm_ns = at_ns.max(earliest_ns);
     }
 
-    /// Applies a command about locks, clients or groups ([`Kind::is_engines`]).
+    /// Applies a command about locks, clients or groups ([`CommandKind::is_engines`]).
     pub(super) fn apply_engines(&mut self, index: u64, bytes: Vec<u8>) -> Result<(), Fault> {
         let command = Command::from_bytes(bytes).map_err(|source| Fault::Entry { index, source })?;
         let header = command.header();
         let verdict = self.applier.admit(index, &command)?;
         self.applier.pass(index);
         let outcome = match (verdict, header.kind) {
-            (Verdict::Fresh, Kind::Client) => {
+            (Verdict::Fresh, CommandKind::Client) => {
                 let (session, events) = self.applier.apply_session(index, &command)?;
                 Some((ClaimAnswer::Session(session), events))
             }
-            (Verdict::Fresh, Kind::Group) => {
+            (Verdict::Fresh, CommandKind::Group) => {
                 let founders = self.sorted_conf_state().voters;
                 let (group, changed) = self.applier.apply_group(index, &command, founders)?;
                 // The node adds or removes its replica before the caller learns of the change.
@@ -72,7 +72,7 @@ impl Engine {
             }
             (Verdict::Fresh, _) => Some(self.applier.coordinate(index, &command)?),
             // A client's command that was applied before: the answer may have been lost with the node that proposed it.
-            (Verdict::Repeated, Kind::Coordination) if !mutants::on(Mutant::LoseClaimAnswers) => {
+            (Verdict::Repeated, CommandKind::Coordination) if !mutants::on(Mutant::LoseClaimAnswers) => {
                 self.lapse(index);
                 self.applier.answer_again(&command).map(|answer| (answer, Vec::new()))
             }
@@ -95,7 +95,7 @@ impl Engine {
         &self.applier.state.groups
     }
 
-    fn settle(&mut self, header: &Header, answer: ClaimAnswer, events: &[Event]) {
+    fn settle(&mut self, header: &Header, answer: ClaimAnswer, events: &[CoordinationEvent]) {
         let caller = self.calls.proposals.applied(header);
         self.answer(caller.map(|(token, _)| (token, answer)));
         self.answer_watches(events);
@@ -125,7 +125,7 @@ impl Engine {
     }
 
     /// The clients' sessions, at the engine's applied index.
-    pub fn clients(&self) -> &Clients {
+    pub fn clients(&self) -> &ClientSessions {
         &self.applier.state.clients
     }
 
@@ -151,7 +151,7 @@ impl Engine {
         self.answer(answered);
     }
 
-    fn answer_watches(&mut self, events: &[Event]) {
+    fn answer_watches(&mut self, events: &[CoordinationEvent]) {
         for event in events {
             let answered = self.calls.watches.take(&self.applier.state.coordination, event);
             self.answer(answered);
@@ -178,7 +178,7 @@ impl Engine {
             return;
         }
         let at_ns = leading.stamper.stamp(now);
-        let is_appended = self.append(leading, vec![Command::of(Kind::Note, b"")], now);
+        let is_appended = self.append(leading, vec![Command::of(CommandKind::Note, b"")], now);
         leading.time_entry = Some(TimeEntry { at_ns, is_appended });
     }
 

@@ -3,7 +3,7 @@
 use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;
 
-use super::{Engine, Settings};
+use super::{Engine, EngineSettings};
 use crate::engine::election_timeout::ElectionTimeout;
 use crate::engine::persist::Persist;
 use crate::engine::succession::Succession;
@@ -28,7 +28,7 @@ pub(super) struct Elections {
 }
 
 impl Elections {
-    pub fn new(settings: &Settings, first_election_ticks: usize) -> Self {
+    pub fn new(settings: &EngineSettings, first_election_ticks: usize) -> Self {
         let timeout = ElectionTimeout::new(settings.seed, settings.election_ticks);
         let succession = Succession::new(settings.seed, settings.election_timeout_ns);
         Self { timeout, succession, first_election_ticks, refused: None, leadership: Leadership::default() }

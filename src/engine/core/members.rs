@@ -11,7 +11,7 @@ use raft::StateRole;
 use super::Engine;
 use crate::engine::calls::{JointChange, Waiter};
 use crate::engine::changes::{Changes, MajorityOutOfReach};
-use crate::engine::command::{Command, Kind};
+use crate::engine::command::{Command, CommandKind};
 use crate::engine::formation::Identities;
 use crate::engine::leader_state::LeaderState;
 use crate::engine::membership::{
@@ -25,7 +25,7 @@ use crate::engine::{CallEnd, Effect, Failure, Fault, NodeId, RetryAdvice, Token}
 use crate::mutants::{self, Mutant};
 
 pub(super) fn is_change(entry: &Entry) -> bool {
-    entry.entry_type != EntryType::EntryNormal as i32 || Kind::Membership.is_of(&entry.data)
+    entry.entry_type != EntryType::EntryNormal as i32 || CommandKind::Membership.is_of(&entry.data)
 }
 
 /// The command inside an entry that changes voters or learners.
@@ -38,7 +38,7 @@ impl Engine {
     /// The application requests these changes of the members, in one step. The leader refuses guarded ones if it could not
     /// reach a majority of the new voters.
     pub fn handle_change(&mut self, token: Token, changes: &[Change], is_guarded: bool, deadline_ns: u64) {
-        let command = Command::of(Kind::Membership, &encode_changes(changes, is_guarded));
+        let command = Command::of(CommandKind::Membership, &encode_changes(changes, is_guarded));
         match check_changes(changes) {
             Ok(()) => self.calls.proposals.add(token, command, deadline_ns),
             Err(reason) => self.effects.push(Effect::Ended(token, CallEnd::Failed(Failure::Refused { reason }))),

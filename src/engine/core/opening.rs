@@ -24,7 +24,7 @@ use crate::storage::{GroupState, LogReader};
 
 /// Settings of one start.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct EngineSettings {
     /// This node.
     pub id: NodeId,
     /// This start's boot number (rule S2).
@@ -78,7 +78,7 @@ pub struct Opening {
 impl Engine {
     /// Starts from what is durable.
     pub fn new(
-        settings: &Settings,
+        settings: &EngineSettings,
         opening: Opening,
         reader: Arc<dyn LogReader>,
         logger: &slog::Logger,

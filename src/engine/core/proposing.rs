@@ -6,7 +6,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState, StateRole};
 
 use super::{members, Engine};
-use crate::engine::command::{self, Command, Header, Kind};
+use crate::engine::command::{self, Command, CommandKind, Header};
 use crate::engine::leader_state::LeaderState;
 use crate::engine::log_view::LogView;
 use crate::engine::time::Now;
@@ -241,7 +241,7 @@ impl Engine {
     /// Appends commands as the leader, all at once: raft-rs sends one message to each peer.
     pub(super) fn append(&mut self, leading: &mut LeaderState, commands: Vec<Command>, now: Now) -> bool {
         let stamp_ns = leading.stamper.stamp(now);
-        let is_about_groups = commands.iter().any(|command| Kind::Group.is_of(command.as_bytes()));
+        let is_about_groups = commands.iter().any(|command| CommandKind::Group.is_of(command.as_bytes()));
         let entries = commands.into_iter().map(|mut command| {
             command.set_time(stamp_ns, now.wall_ns);
             Entry { data: command.into_bytes(), ..Default::default() }

@@ -9,7 +9,7 @@ fn members() -> BTreeMap<NodeId, String> {
 }
 
 fn fresh(id: NodeId, identity: Identity) -> Formation {
-    Formation::new(id, identity, members(), Stage::Unformed)
+    Formation::new(id, identity, members(), FormationStage::Unformed)
 }
 
 /// `to` handles `from`'s report, and stores what follows.
@@ -25,13 +25,16 @@ fn report_to(from: &Formation, to: &mut Formation) -> Result<(), Mismatch> {
 fn m1_a_node_is_formed_only_when_every_member_has_stored_the_same_identities() {
     let (mut a, mut b, mut c) = (fresh(1, 0xa), fresh(2, 0xb), fresh(3, 0xc));
     report_to(&b, &mut a).unwrap();
-    assert_eq!(a.stage(), &Stage::Unformed);
+    assert_eq!(a.stage(), &FormationStage::Unformed);
     assert_eq!(a.missing(), [3]);
     report_to(&c, &mut a).unwrap();
-    assert!(matches!(a.stage(), Stage::Prepared(_)));
+    assert!(matches!(a.stage(), FormationStage::Prepared(_)));
     assert_eq!(a.missing(), [2, 3], "neither has stored it");
     report_to(&a, &mut b).unwrap();
-    assert!(matches!(b.stage(), Stage::Prepared(_)), "a stored set that contains this node is enough to store it");
+    assert!(
+        matches!(b.stage(), FormationStage::Prepared(_)),
+        "a stored set that contains this node is enough to store it"
+    );
     report_to(&b, &mut a).unwrap();
     assert!(!a.is_formed(), "the third has not stored it yet");
     report_to(&a, &mut c).unwrap();
@@ -44,7 +47,7 @@ fn m1_a_node_is_formed_only_when_every_member_has_stored_the_same_identities() {
 
 #[test]
 fn a_report_fits_into_a_handshake_whatever_metadata_the_members_have() {
-    let stage = Stage::Formed((1..=64).map(|id| (id, u128::from(id))).collect());
+    let stage = FormationStage::Formed((1..=64).map(|id| (id, u128::from(id))).collect());
     let mut formation = Formation::new(1, 1, members(), stage);
     let mut membership = formation.membership().clone();
     for member in membership.members.values_mut() {
@@ -79,7 +82,7 @@ fn m1_a_directory_wiped_half_way_forms_no_second_cluster() {
 #[test]
 fn m1_a_wiped_disk_is_refused_on_both_sides() {
     let all: Identities = [(1, 0xa), (2, 0xb), (3, 0xc)].into();
-    let a = Formation::new(1, 0xa, members(), Stage::Formed(all));
+    let a = Formation::new(1, 0xa, members(), FormationStage::Formed(all));
     let wiped = fresh(2, 0xbb);
     assert_eq!(a.check(2, &wiped.report()), Err(Mismatch::Identity(2)));
     assert_eq!(wiped.check(1, &a.report()), Err(Mismatch::Identity(2)));
@@ -89,7 +92,7 @@ fn m1_a_wiped_disk_is_refused_on_both_sides() {
 fn m1_different_members_are_refused_with_both_lists() {
     let mut other = members();
     other.insert(3, "elsewhere:3".into());
-    let b = Formation::new(2, 0xb, other, Stage::Unformed);
+    let b = Formation::new(2, 0xb, other, FormationStage::Unformed);
     let error = fresh(1, 0xa).check(2, &b.report()).unwrap_err().to_string();
     assert!(error.contains("3=host:3") && error.contains("3=elsewhere:3"), "{error}");
     assert_eq!(fresh(1, 0xa).check(9, &b.report()), Err(Mismatch::NotAMember(9)));
@@ -100,11 +103,11 @@ fn m3_a_removed_node_is_informed_also_by_a_node_it_does_not_know() {
     let founders = Identities::from([(1, 10), (2, 20), (3, 30)]);
     let formed = |id, membership| {
         let identity = Identity::from(id) * 10;
-        let mut formation = Formation::new(id, identity, members(), Stage::Formed(founders.clone()));
+        let mut formation = Formation::new(id, identity, members(), FormationStage::Formed(founders.clone()));
         formation.set_membership(membership, true);
         formation
     };
-    let before = founded(&Stage::Formed(founders.clone()));
+    let before = founded(&FormationStage::Formed(founders.clone()));
     for (incarnation, out) in [(1, Mismatch::Removed(3)), (1 << 32, Mismatch::Superseded(3))] {
         let mut after = before.clone();
         after.members.insert(4, Member { identity: 40, ..Default::default() });
@@ -124,11 +127,12 @@ fn m3_a_removed_node_is_informed_also_by_a_node_it_does_not_know() {
 fn m3_a_learner_informs_no_removed_node() {
     let founders = Identities::from([(1, 10), (2, 20), (3, 30)]);
     let formed = |id, membership, votes| {
-        let mut formation = Formation::new(id, Identity::from(id) * 10, members(), Stage::Formed(founders.clone()));
+        let mut formation =
+            Formation::new(id, Identity::from(id) * 10, members(), FormationStage::Formed(founders.clone()));
         formation.set_membership(membership, votes);
         formation
     };
-    let before = founded(&Stage::Formed(founders.clone()));
+    let before = founded(&FormationStage::Formed(founders.clone()));
     let mut after = before.clone();
     after.settle(&ConfState { voters: vec![1], learners: vec![2], ..Default::default() }, 9);
     let removed = formed(3, before, true);
@@ -137,7 +141,7 @@ fn m3_a_learner_informs_no_removed_node() {
         assert_eq!(reporter.check(3, &removed.report()), Err(expected.clone()), "it comes");
         let report = Report::decode(&reporter.report().encode()).unwrap();
         assert_eq!(removed.check(reporter.id, &report), Err(expected), "it is informed");
-        let wiped = Formation::new(3, 31, members(), Stage::Unformed);
+        let wiped = Formation::new(3, 31, members(), FormationStage::Unformed);
         assert_eq!(reporter.check(3, &wiped.report()), Err(Mismatch::Removed(3)), "it has no vote to give");
         assert_eq!(wiped.check(reporter.id, &report), Err(Mismatch::Removed(3)));
     }
@@ -147,11 +151,11 @@ fn m3_a_learner_informs_no_removed_node() {
 fn a_newcomer_admits_a_member_that_it_does_not_know() {
     let founders = Identities::from([(1, 10), (2, 20), (3, 30)]);
     let formed = |id, identity, membership| {
-        let mut formation = Formation::new(id, identity, members(), Stage::Formed(founders.clone()));
+        let mut formation = Formation::new(id, identity, members(), FormationStage::Formed(founders.clone()));
         formation.set_membership(membership, true);
         formation
     };
-    let before = founded(&Stage::Formed(founders.clone()));
+    let before = founded(&FormationStage::Formed(founders.clone()));
     let newcomer = formed(5, 50, before.clone());
     for (bound, version, expected) in [
         (40, 9, Ok(())),
@@ -174,14 +178,14 @@ fn a_peer_that_left_before_it_stored_anything_is_forgotten() {
     report_to(&fresh(2, 0xb), &mut a).unwrap();
     a.forget(2);
     report_to(&fresh(3, 0xc), &mut a).unwrap();
-    assert_eq!(a.stage(), &Stage::Unformed);
+    assert_eq!(a.stage(), &FormationStage::Unformed);
     report_to(&fresh(2, 0xbb), &mut a).unwrap();
     assert_eq!(a.stage().identities().unwrap()[&2], 0xbb);
 }
 
 #[test]
 fn a_single_node_forms_alone() {
-    let mut alone = Formation::new(7, 0xf, [(7, "host:7".to_string())].into(), Stage::Unformed);
+    let mut alone = Formation::new(7, 0xf, [(7, "host:7".to_string())].into(), FormationStage::Unformed);
     let prepared = alone.next_stage().unwrap();
     let formed = alone.stored(prepared).unwrap();
     assert_eq!(alone.stored(formed), None);
@@ -190,7 +194,11 @@ fn a_single_node_forms_alone() {
 
 #[test]
 fn a_report_survives_the_wire_and_garbage_is_refused() {
-    let stages = [Stage::Unformed, Stage::Prepared([(1, 5)].into()), Stage::Formed([(2, u128::MAX)].into())];
+    let stages = [
+        FormationStage::Unformed,
+        FormationStage::Prepared([(1, 5)].into()),
+        FormationStage::Formed([(2, u128::MAX)].into()),
+    ];
     for stage in stages {
         let report = Report::new(77, "1=x".into(), stage);
         assert_eq!(Report::decode(&report.encode()), Some(report));

@@ -1,5 +1,5 @@
 use super::*;
-use crate::engine::command::Kind;
+use crate::engine::command::CommandKind;
 
 const OWN: Origin = Origin { id: 1, boot: 1, nonce: 7 };
 
@@ -156,7 +156,7 @@ fn long_and_short() -> Proposals {
     proposals.add(1, Command::new(&[7; 100]), u64::MAX);
     proposals.add(2, Command::new(b"x"), u64::MAX);
     // As long as the engine needs it.
-    proposals.add(3, Command::of(crate::engine::command::Kind::Client, &[7; 100]), u64::MAX);
+    proposals.add(3, Command::of(crate::engine::command::CommandKind::Client, &[7; 100]), u64::MAX);
     proposals
 }
 
@@ -277,7 +277,7 @@ fn s1_beyond_the_window_a_proposal_waits_for_a_number() {
 #[test]
 fn s1_a_change_that_waits_for_a_learner_leaves_room_for_other_proposals() {
     let mut proposals = Proposals::new(OWN, 10);
-    proposals.add(1, Command::of(Kind::Membership, b""), u64::MAX);
+    proposals.add(1, Command::of(CommandKind::Membership, b""), u64::MAX);
     send(&mut proposals, None, 2);
     for token in 2..=WINDOW + 1 {
         proposals.add(token, Command::new(b"x"), u64::MAX);

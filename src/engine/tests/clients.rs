@@ -1,8 +1,8 @@
 //! Commands of clients, which have no replica: each is applied once, whichever members propose it for them.
 
 use super::*;
-use crate::engine::clients::{Action, CLIENT_BIT};
-use crate::engine::command::{ClientHeader, Kind};
+use crate::engine::clients::{SessionAction, CLIENT_BIT};
+use crate::engine::command::{ClientHeader, CommandKind};
 use crate::engine::coordination::{self, ClaimAnswer};
 
 const TTL_NS: u64 = 1_000_000_000;
@@ -10,8 +10,8 @@ const TTL_NS: u64 = 1_000_000_000;
 const TICKS_PER_TTL: usize = 40;
 
 impl World {
-    fn act_on_session(&mut self, host: NodeId, token: Token, action: &Action) -> NodeId {
-        let command = Command::of(Kind::Client, &action.encode());
+    fn act_on_session(&mut self, host: NodeId, token: Token, action: &SessionAction) -> NodeId {
+        let command = Command::of(CommandKind::Client, &action.encode());
         self.machine(host).engine.handle_proposal(token, command, u64::MAX);
         self.settle();
         match self.machine(host).answered.pop() {
@@ -21,11 +21,11 @@ impl World {
     }
 
     fn open(&mut self, host: NodeId) -> NodeId {
-        self.act_on_session(host, 1, &Action::Open { ttl_ns: TTL_NS })
+        self.act_on_session(host, 1, &SessionAction::Open { ttl_ns: TTL_NS })
     }
 
     fn propose_for(&mut self, host: NodeId, token: Token, client: NodeId, number: u64, payload: &[u8]) {
-        let command = Command::of_client(ClientHeader { client, number, floor: 1 }, Kind::Application, payload);
+        let command = Command::of_client(ClientHeader { client, number, floor: 1 }, CommandKind::Application, payload);
         self.machine(host).engine.handle_proposal(token, command, u64::MAX);
         self.settle();
     }
@@ -60,7 +60,7 @@ fn s1_a_command_repeated_by_another_host_is_reported_as_applied() {
 fn a_lock_requested_through_two_nodes_is_held() {
     let mut world = World::led_by(1, 3);
     let client = world.open(2);
-    let acquire = coordination::Action::Acquire {
+    let acquire = coordination::CoordinationAction::Acquire {
         claim: 1,
         name: "lock".into(),
         permits: 1,
@@ -68,7 +68,7 @@ fn a_lock_requested_through_two_nodes_is_held() {
         note: String::new(),
     };
     let command =
-        Command::of_client(ClientHeader { client, number: 1, floor: 1 }, Kind::Coordination, &acquire.encode());
+        Command::of_client(ClientHeader { client, number: 1, floor: 1 }, CommandKind::Coordination, &acquire.encode());
     for host in [2, 3] {
         world.machine(host).engine.handle_proposal(20, command.clone(), u64::MAX);
         world.settle();
@@ -82,26 +82,29 @@ fn a_lock_requested_through_two_nodes_is_held() {
 fn what_a_session_holds_is_free_when_it_ends_and_what_comes_late_is_refused() {
     let mut world = World::led_by(1, 3);
     let client = world.open(2);
-    let acquire = |claim| coordination::Action::Acquire {
+    let acquire = |claim| coordination::CoordinationAction::Acquire {
         claim,
         name: "lock".into(),
         permits: 1,
         ttl_ns: 100 * TTL_NS,
         note: String::new(),
     };
-    let command =
-        Command::of_client(ClientHeader { client, number: 1, floor: 1 }, Kind::Coordination, &acquire(5).encode());
+    let command = Command::of_client(
+        ClientHeader { client, number: 1, floor: 1 },
+        CommandKind::Coordination,
+        &acquire(5).encode(),
+    );
     world.machine(2).engine.handle_proposal(20, command, u64::MAX);
     world.settle();
     assert!(matches!(world.machine(2).answered.pop(), Some((20, ClaimAnswer::Holds(_)))));
-    let own = Command::of(Kind::Coordination, &acquire(7).encode());
+    let own = Command::of(CommandKind::Coordination, &acquire(7).encode());
     world.machine(3).engine.handle_proposal(30, own, u64::MAX);
     world.settle();
     world.machine(3).engine.handle_claim_watch(31, 7, Until::Holds);
     world.machine(2).engine.handle_clients_claim_watch(21, client, 5, Until::Gone);
     assert_eq!(std::mem::take(&mut world.machine(3).answered), [(30, ClaimAnswer::Waits)]);
     world.tick(TICKS_PER_TTL / 2);
-    world.act_on_session(2, 22, &Action::Renew { clients: vec![client] });
+    world.act_on_session(2, 22, &SessionAction::Renew { clients: vec![client] });
     world.tick(TICKS_PER_TTL - 1);
     assert_eq!(world.machine(3).answered, [], "its client is there");
     world.tick(2);
@@ -121,7 +124,7 @@ fn a_client_that_leaves_lets_go_at_once() {
     let mut world = World::led_by(1, 3);
     let client = world.open(3);
     assert_eq!(world.machine(1).engine.clients().floor(client), Some(1));
-    world.act_on_session(3, 31, &Action::Close { client });
+    world.act_on_session(3, 31, &SessionAction::Close { client });
     assert_eq!(world.machine(1).engine.clients().floor(client), None);
 }
 
@@ -130,8 +133,8 @@ fn a_client_that_leaves_lets_go_at_once() {
 fn s5_what_a_snapshot_holds_of_a_client_whose_session_has_ended_may_not_be_applied() {
     let mut world = World::led_by(1, 3);
     let client = world.open(3);
-    world.act_on_session(2, 20, &Action::Close { client });
-    let command = Command::of_client(ClientHeader { client, number: 1, floor: 1 }, Kind::Application, b"late");
+    world.act_on_session(2, 20, &SessionAction::Close { client });
+    let command = Command::of_client(ClientHeader { client, number: 1, floor: 1 }, CommandKind::Application, b"late");
     world.machine(3).engine.handle_proposal(30, command, u64::MAX);
     world.poll(3);
     let (_, _, forwarded) = world.network.pop_front().unwrap();

@@ -212,7 +212,7 @@ fn a_node_that_may_not_vote_does_not_campaign() {
 
 /// Node 1 of three, which campaigns only after an election timeout.
 fn engine(seed: u64) -> Engine {
-    let settings = Settings { seed, ..settings(1, 1, &[1, 2, 3]) };
+    let settings = EngineSettings { seed, ..settings(1, 1, &[1, 2, 3]) };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     Engine::new(&settings, opening(bootstrap()), storage::memory::open().reader, &logger).unwrap()
 }

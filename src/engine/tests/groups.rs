@@ -1,7 +1,7 @@
 //! What the first group's engine does for all others (rule G2), and how a group rests (rule G3).
 
-use super::command::Kind;
-use super::group_table::Action;
+use super::command::CommandKind;
+use super::group_table::TableAction;
 use super::membership::Change;
 use super::*;
 
@@ -13,8 +13,8 @@ fn rests(world: &mut World, leader: NodeId) -> bool {
 #[test]
 fn g2_a_member_is_removed_once_it_has_left_all_other_groups() {
     let mut world = World::led_by(1, 3);
-    let create = Action::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 };
-    world.machine(2).engine.handle_proposal(10, Command::of(Kind::Group, &create.encode()), u64::MAX);
+    let create = TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 };
+    world.machine(2).engine.handle_proposal(10, Command::of(CommandKind::Group, &create.encode()), u64::MAX);
     world.settle();
     assert_eq!(world.machine(2).answered.len(), 1);
     world.machine(2).engine.handle_change(11, &[Change::Remove(3)], false, u64::MAX);

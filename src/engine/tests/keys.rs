@@ -1,7 +1,7 @@
 //! Idempotency keys: of all commands with one key, one is applied, whichever nodes propose them.
 
 use super::*;
-use crate::engine::command::Kind;
+use crate::engine::command::CommandKind;
 
 const TTL_NS: u64 = 1_000_000_000;
 /// A tick of [`World::tick`] is 25 ms.
@@ -10,7 +10,7 @@ const TICKS_PER_TTL: usize = 40;
 impl World {
     fn propose_as(&mut self, id: NodeId, token: Token, key: u128, payload: &[u8]) {
         let body = [&key.to_le_bytes(), TTL_NS.to_le_bytes().as_slice(), payload].concat();
-        self.machine(id).engine.handle_proposal(token, Command::of(Kind::Keyed, &body), u64::MAX);
+        self.machine(id).engine.handle_proposal(token, Command::of(CommandKind::Keyed, &body), u64::MAX);
         self.settle();
     }
 

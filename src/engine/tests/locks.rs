@@ -2,8 +2,8 @@
 //! of its own.
 
 use super::*;
-use crate::engine::command::Kind;
-use crate::engine::coordination::{Action, ClaimAnswer};
+use crate::engine::command::CommandKind;
+use crate::engine::coordination::{ClaimAnswer, CoordinationAction};
 use crate::engine::snapshot::Meta;
 
 const TTL_NS: u64 = 1_000_000_000;
@@ -11,15 +11,19 @@ const TTL_NS: u64 = 1_000_000_000;
 const TICKS_PER_TTL: usize = 40;
 
 impl World {
-    fn act(&mut self, id: NodeId, token: Token, action: &Action) {
-        let command = Command::of(Kind::Coordination, &action.encode());
+    fn act(&mut self, id: NodeId, token: Token, action: &CoordinationAction) {
+        let command = Command::of(CommandKind::Coordination, &action.encode());
         self.machine(id).engine.handle_proposal(token, command, u64::MAX);
         self.settle();
     }
 
     fn acquire(&mut self, id: NodeId, token: Token) {
         let (claim, name) = (token, "lock".to_owned());
-        self.act(id, token, &Action::Acquire { claim, name, permits: 1, ttl_ns: TTL_NS, note: String::new() });
+        self.act(
+            id,
+            token,
+            &CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns: TTL_NS, note: String::new() },
+        );
     }
 
     fn answers(&mut self, id: NodeId) -> Vec<(Token, ClaimAnswer)> {
@@ -30,7 +34,7 @@ impl World {
     fn times(&mut self, id: NodeId) -> usize {
         let machine = self.machine(id);
         let entries = machine.disk.reader.entries(FIRST_GROUP, 2, machine.state.last_index + 1, u64::MAX);
-        entries.unwrap().iter().filter(|entry| Kind::of(&entry.data) == Some(Kind::Note)).count()
+        entries.unwrap().iter().filter(|entry| CommandKind::of(&entry.data) == Some(CommandKind::Note)).count()
     }
 }
 
@@ -51,7 +55,7 @@ fn a_waiter_is_notified_as_soon_as_the_lock_is_released_elsewhere() {
     world.machine(3).engine.handle_claim_watch(31, 30, Until::Holds);
     world.settle();
     assert_eq!(world.answers(3), []);
-    world.act(2, 21, &Action::Release { claim: 20 });
+    world.act(2, 21, &CoordinationAction::Release { claim: 20 });
     assert_eq!(world.answers(2), [(21, ClaimAnswer::Done)]);
     assert!(token(&world.answers(3)) > first);
     world.machine(3).engine.handle_claim_watch(32, 30, Until::Holds);
@@ -74,7 +78,7 @@ fn observers_get_the_present_holders() {
     let [(2, ClaimAnswer::Holders(holders))] = answers.as_slice() else { panic!("{answers:?}") };
     assert_eq!((holders.len(), holders[0].owner), (1, 2));
     assert_eq!(watch(&mut world, 3, vec![holders[0].token]), []);
-    world.act(2, 21, &Action::Release { claim: 20 });
+    world.act(2, 21, &CoordinationAction::Release { claim: 20 });
     assert_eq!(world.answers(3), [(3, ClaimAnswer::Holders(vec![]))]);
 }
 
@@ -87,7 +91,7 @@ fn l1_the_lock_of_a_silent_node_lapses_in_an_idle_cluster_by_one_entry() {
     world.isolate(2);
     world.answers(3);
     world.tick(TICKS_PER_TTL / 2);
-    world.act(3, 32, &Action::Renew);
+    world.act(3, 32, &CoordinationAction::Renew);
     world.tick(TICKS_PER_TTL / 2 - 1);
     assert_eq!(world.answers(3), [(32, ClaimAnswer::Done)], "not before its time");
     assert_eq!(world.times(1), 0);
@@ -111,7 +115,7 @@ fn l1_a_lock_lapses_also_under_the_next_leader_and_no_sooner() {
     }
     world.tick(TICKS_PER_TTL / 2);
     world.elect(2);
-    world.act(3, 32, &Action::Renew);
+    world.act(3, 32, &CoordinationAction::Renew);
     world.tick(TICKS_PER_TTL / 2);
     assert_eq!(world.answers(3), [(32, ClaimAnswer::Done)], "time without a leader does not count");
     world.tick(TICKS_PER_TTL);
@@ -181,7 +185,7 @@ fn c2_claims_travel_in_snapshots_and_waiters_are_notified() {
     world.answers(3);
     world.machine(3).engine.handle_claim_watch(31, 30, Until::Holds);
     world.isolate(3);
-    world.act(1, 11, &Action::Release { claim: 10 });
+    world.act(1, 11, &CoordinationAction::Release { claim: 10 });
     world.machine(1).engine.handle_snapshot_call(12, u64::MAX);
     world.settle();
     world.heal();
@@ -193,9 +197,14 @@ fn c2_claims_travel_in_snapshots_and_waiters_are_notified() {
 #[test]
 fn s5_a_lock_that_is_known_from_a_snapshot_only_is_had() {
     let mut world = World::led_by(1, 3);
-    let acquire =
-        Action::Acquire { claim: 30, name: "lock".into(), permits: 1, ttl_ns: 100 * TTL_NS, note: String::new() };
-    let command = Command::of(Kind::Coordination, &acquire.encode());
+    let acquire = CoordinationAction::Acquire {
+        claim: 30,
+        name: "lock".into(),
+        permits: 1,
+        ttl_ns: 100 * TTL_NS,
+        note: String::new(),
+    };
+    let command = Command::of(CommandKind::Coordination, &acquire.encode());
     world.machine(3).engine.handle_proposal(30, command, u64::MAX);
     world.poll(3);
     let (_, _, forwarded) = world.network.pop_front().unwrap();
@@ -217,9 +226,10 @@ fn timers_that_no_node_uses_leave_the_snapshots_of_an_idle_cluster() {
     let keep_ns = TTL_NS;
     for claim in 1..=300 {
         let name = format!("every:tenant-{claim}");
-        let acquire = Action::Acquire { claim, name, permits: 1, ttl_ns: 1000 * TTL_NS, note: String::new() };
-        let tick = Action::Tick { claim, at_ns: 1, is_replicated: true, is_done: false, keep_ns };
-        [acquire, tick, Action::Release { claim }].iter().for_each(|action| world.act(2, claim, action));
+        let acquire =
+            CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns: 1000 * TTL_NS, note: String::new() };
+        let tick = CoordinationAction::Tick { claim, at_ns: 1, is_replicated: true, is_done: false, keep_ns };
+        [acquire, tick, CoordinationAction::Release { claim }].iter().for_each(|action| world.act(2, claim, action));
     }
     let snapshot = |world: &mut World, id| {
         world.machine(id).engine.handle_snapshot_call(1000, u64::MAX);
@@ -261,7 +271,7 @@ fn an_alarm_of_the_application_lets_time_come_to_it_once() {
 #[test]
 fn calls_of_objects_stop_a_node_that_has_none() {
     let mut world = World::led_by(1, 1);
-    world.machine(1).engine.handle_proposal(1, Command::of(Kind::Object, b"x"), u64::MAX);
+    world.machine(1).engine.handle_proposal(1, Command::of(CommandKind::Object, b"x"), u64::MAX);
     let now = world.now;
     world.poll(1);
     world.sync(1);

@@ -95,8 +95,8 @@ pub(super) struct World {
 pub(super) const ON_DEMAND: SnapshotPolicy =
     SnapshotPolicy { possible: true, entries: u64::MAX, bytes: u64::MAX, trail: 0 };
 
-pub(super) fn settings(id: NodeId, boot: u64, voters: &[NodeId]) -> Settings {
-    Settings {
+pub(super) fn settings(id: NodeId, boot: u64, voters: &[NodeId]) -> EngineSettings {
+    EngineSettings {
         id,
         boot,
         nonce: 100 * id + boot,
@@ -132,13 +132,13 @@ pub(super) fn named_snapshot(state: &GroupState) -> Option<SnapshotName> {
     state.records.get(files::RECORD).map(|bytes| SnapshotName::decode(bytes.as_slice()).unwrap())
 }
 
-fn machine(settings: &Settings, state: GroupState, disk: Opened, files: Files, fresh: bool) -> Machine {
+fn machine(settings: &EngineSettings, state: GroupState, disk: Opened, files: Files, fresh: bool) -> Machine {
     machine_with(settings, state, disk, files, fresh, None)
 }
 
 /// With an application whose own durable state ends at `durable`.
 fn machine_with(
-    settings: &Settings,
+    settings: &EngineSettings,
     state: GroupState,
     mut disk: Opened,
     files: Files,
@@ -201,7 +201,7 @@ impl World {
             policy,
         };
         for id in &members {
-            let settings = Settings { snapshots: policy, ..settings(*id, 1, &members) };
+            let settings = EngineSettings { snapshots: policy, ..settings(*id, 1, &members) };
             let mut machine = machine(&settings, bootstrap(), storage::memory::open(), Files::new(), true);
             for peer in members.iter().filter(|peer| *peer != id) {
                 machine.engine.handle_route(*peer);
@@ -213,7 +213,7 @@ impl World {
 
     /// Starts another node, with an empty log. The others have yet to add it as a member.
     pub fn join(&mut self, id: NodeId) {
-        let settings = Settings { snapshots: self.policy, ..settings(id, 1, &self.members) };
+        let settings = EngineSettings { snapshots: self.policy, ..settings(id, 1, &self.members) };
         let mut machine = machine(&settings, bootstrap(), storage::memory::open(), Files::new(), true);
         for (peer, other) in &mut self.machines {
             machine.engine.handle_route(*peer);
@@ -461,7 +461,7 @@ impl World {
     pub fn start_again(&mut self, id: NodeId, durable: Option<(u64, u64)>) {
         let old = self.machines.remove(&id).unwrap();
         let boot = self.boots.entry(id).and_modify(|boot| *boot += 1).or_default();
-        let settings = Settings { snapshots: self.policy, ..settings(id, *boot, &self.members) };
+        let settings = EngineSettings { snapshots: self.policy, ..settings(id, *boot, &self.members) };
         let mut machine = machine_with(&settings, old.state, old.disk, old.files, false, durable);
         if durable.is_some() {
             machine.applied = old.applied;

@@ -3,14 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::{Application, GroupReplica, Groups};
+use super::{Application, GroupReplica, GroupReplicas};
 use crate::engine::group_table::Group;
 use crate::engine::{GroupId, NodeId};
 use crate::node::Node;
 use crate::port::{GroupListing, GroupOrder};
 use crate::transport::admin::groups::{Filter, GroupCopy, GroupCounts, ListedGroup};
 
-impl Groups {
+impl GroupReplicas {
     /// Counts a replica again after it was polled. `me` is this node's id.
     pub(super) fn recount(&mut self, group: GroupId, me: NodeId) {
         let Some(it) = self.replicas.get_mut(&group) else { return };

@@ -14,7 +14,7 @@ use crate::storage::{GroupState, LogReader};
 /// What the replicas of groups are made of.
 pub struct GroupStore {
     /// The settings of the first group's engine.
-    pub settings: engine::Settings,
+    pub settings: engine::EngineSettings,
     /// The log.
     pub reader: Arc<dyn LogReader>,
     /// The logger of raft-rs.

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use super::balance::Candidate;
 use super::changes::{next_changes, next_moves};
-use super::{GroupReplica, Groups, SPREAD_EVERY};
-use crate::engine::command::{Command, Kind};
-use crate::engine::coordination::Action;
+use super::{GroupReplica, GroupReplicas, SPREAD_EVERY};
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::coordination::CoordinationAction;
 use crate::engine::group_table::{self, Placement};
 use crate::engine::membership::Change;
 use crate::engine::{preferred_leader, GroupId, NodeId, Token};
@@ -57,14 +57,14 @@ impl Node {
         let (me, now, deadline_ns) = (self.id, self.now.up, self.own_deadline_ns());
         let (cluster, conf) = (self.replica.engine.membership(), self.replica.engine.conf_state());
         let table = self.replica.engine.groups();
-        let Groups { replicas, awake, balance, .. } = &mut self.groups;
+        let GroupReplicas { replicas, awake, balance, .. } = &mut self.groups;
         let (mut resting, mut settled) = (Vec::new(), Vec::new());
         for group in &*awake {
             let Some(it) = replicas.get_mut(group).filter(|it| it.own == 0) else { continue };
             let engine = &mut it.replica.engine;
             let Some(leader) = engine.leader().0 else { continue };
             if self.settings.is_new_process && engine.has_claims_of_earlier_start() {
-                let command = Command::of(Kind::Coordination, &Action::Renew.encode());
+                let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());
                 it.own += 1;
                 engine.handle_proposal(OWN, command, deadline_ns);
                 continue;
@@ -110,7 +110,7 @@ impl Node {
             self.groups.awake.remove(&group);
         }
         if !settled.is_empty() && !self.groups.changes_table {
-            self.change_table(&group_table::Action::Settle(settled));
+            self.change_table(&group_table::TableAction::Settle(settled));
         }
     }
 
@@ -119,7 +119,7 @@ impl Node {
     fn tick_balance(&mut self, routes: &dyn Routes) -> Option<(GroupId, NodeId)> {
         let (me, now, now_ns) = (self.id, self.now.up, self.now.clock.boottime_ns);
         let warm_up = self.settings.load_warm_up;
-        let Groups { replicas, balance, .. } = &mut self.groups;
+        let GroupReplicas { replicas, balance, .. } = &mut self.groups;
         if !balance.is_due(now) {
             return None;
         }
@@ -171,14 +171,14 @@ impl Node {
         if let Some((node, is_absent)) = news.filter(|_| !self.groups.changes_table) {
             let what = if is_absent { "is out of reach, so its copies of groups move" } else { "has returned" };
             tracing::info!(node = self.id, peer = node, "node {node} {what}");
-            self.change_table(&group_table::Action::Absent { node, is_absent });
+            self.change_table(&group_table::TableAction::Absent { node, is_absent });
         }
     }
 
     /// Requests a change of the table by itself. If that fails, this node tries again.
-    fn change_table(&mut self, action: &group_table::Action) {
+    fn change_table(&mut self, action: &group_table::TableAction) {
         self.groups.changes_table = true;
-        let (command, deadline_ns) = (Command::of(Kind::Group, &action.encode()), self.own_deadline_ns());
+        let (command, deadline_ns) = (Command::of(CommandKind::Group, &action.encode()), self.own_deadline_ns());
         self.replica.engine.handle_proposal(OF_TABLE, command, deadline_ns);
     }
 

@@ -135,7 +135,7 @@ impl World {
             outcomes.extend(self.captures.take_outcomes());
         }
         assert_eq!(outcomes.len(), 1, "{outcomes:?}");
-        let Outcome { index, result, .. } = outcomes.remove(0);
+        let CaptureOutcome { index, result, .. } = outcomes.remove(0);
         assert_eq!(index, 7);
         result
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, Kept, Scene, Verdict};
-use crate::sim::event::{Ended, Ending, Event};
+use crate::sim::event::{Ended, Ending, MachineEvent};
 use crate::sim::network::MachineId;
 use crate::sim::objects::decode;
 
@@ -23,21 +23,21 @@ impl Checker for Acknowledged {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         let machine = scene.machine;
         match event {
             // The state that an application starts with, or restores from a snapshot, is compared by another checker
             // (`digests`).
-            Event::Started { application: index, .. } | Event::Restored { index } => {
+            MachineEvent::Started { application: index, .. } | MachineEvent::Restored { index } => {
                 self.fresh.remove(&machine);
                 self.cursors.insert(machine, *index);
             }
-            Event::Applied { applied } => {
+            MachineEvent::Applied { applied } => {
                 if let Some((call, _)) = decode(applied.command.payload()) {
                     self.fresh.entry(machine).or_default().insert(applied.index, call);
                 }
             }
-            Event::Reached { through } => {
+            MachineEvent::Reached { through } => {
                 let fresh = self.fresh.remove(&machine).unwrap_or_default();
                 let cursor = self.cursors.insert(machine, *through).unwrap_or(0);
                 if cursor >= *through {
@@ -49,7 +49,7 @@ impl Checker for Acknowledged {
                     }
                 }
             }
-            Event::CallEnded { call, how: Ended::Answered { index: Some(index), .. } } => {
+            MachineEvent::CallEnded { call, how: Ended::Answered { index: Some(index), .. } } => {
                 self.answered.insert(*index, *call);
             }
             _ => {}

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, Scene, Verdict};
-use crate::sim::event::Event;
+use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
 #[derive(Default)]
@@ -14,22 +14,22 @@ pub struct AppendOnly {
 }
 
 impl Checker for AppendOnly {
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Leads { term } => {
+            MachineEvent::Leads { term } => {
                 self.leads.insert(scene.machine, *term);
             }
-            Event::Stopped { .. } => {
+            MachineEvent::Stopped { .. } => {
                 self.leads.remove(&scene.machine);
             }
-            Event::Started { .. } => {
+            MachineEvent::Started { .. } => {
                 self.leads.remove(&scene.machine);
                 self.last.insert(scene.machine, scene.logs.last(scene.machine));
             }
-            Event::Installed { .. } => {
+            MachineEvent::Installed { .. } => {
                 self.last.insert(scene.machine, scene.logs.last(scene.machine));
             }
-            Event::Appended { term, entries } => {
+            MachineEvent::Appended { term, entries } => {
                 let before = self.last.insert(scene.machine, scene.logs.last(scene.machine)).unwrap_or(0);
                 if let Some(term) = term.filter(|term| self.leads.get(&scene.machine) == Some(term)) {
                     let first = entries.first().map_or(0, |entry| entry.index);

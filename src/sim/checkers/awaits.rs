@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{Checker, Scene, Verdict};
 use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{ChangeEnded, Ended, Ending, Event, Stopped};
+use crate::sim::event::{ChangeEnded, Ended, Ending, MachineEvent, Stopped};
 use crate::sim::network::{MachineId, REMOTES};
 
 /// How long after its deadline a call may end, if the application runs.
@@ -41,25 +41,25 @@ impl Checker for Awaits {
         true
     }
 
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Started { .. } => {
+            MachineEvent::Started { .. } => {
                 self.closed.insert(scene.machine, false);
             }
-            Event::Stopped { why } => {
+            MachineEvent::Stopped { why } => {
                 self.closed.insert(scene.machine, **why == Stopped::Closed);
             }
-            Event::WasHeldUp => {
+            MachineEvent::WasHeldUp => {
                 self.ran_again.insert(scene.machine, scene.now);
             }
-            Event::Called { call, deadline, .. }
-            | Event::CalledForLeader { call, deadline }
-            | Event::CalledForChange { call, deadline, .. } => {
+            MachineEvent::Called { call, deadline, .. }
+            | MachineEvent::CalledForLeader { call, deadline }
+            | MachineEvent::CalledForChange { call, deadline, .. } => {
                 self.open.insert(*call, (scene.machine, *deadline));
             }
-            Event::ChangeCallEnded { call, how } => return self.ended(scene, *call, **how == ChangeEnded::Lost),
-            Event::CallEnded { call, how } => return self.ended(scene, *call, *how == Ended::Lost),
-            Event::LeaderCallEnded { call, is_lost } => return self.ended(scene, *call, *is_lost),
+            MachineEvent::ChangeCallEnded { call, how } => return self.ended(scene, *call, **how == ChangeEnded::Lost),
+            MachineEvent::CallEnded { call, how } => return self.ended(scene, *call, *how == Ended::Lost),
+            MachineEvent::LeaderCallEnded { call, is_lost } => return self.ended(scene, *call, *is_lost),
             _ => {}
         }
         Ok(())

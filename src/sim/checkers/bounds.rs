@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Checker, Scene, Verdict};
 use crate::node::Tuning;
 use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{Ending, Event};
+use crate::sim::event::{Ending, MachineEvent};
 use crate::sim::network::MachineId;
 
 /// How many words a session may take beyond those for its sender's pending sequence numbers, because sizes are reported
@@ -70,11 +70,11 @@ impl Checker for Bounds {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
-        if matches!(event, Event::Started { .. } | Event::WasHeldUp) {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+        if matches!(event, MachineEvent::Started { .. } | MachineEvent::WasHeldUp) {
             self.long_since.remove(&scene.machine);
         }
-        let Event::Held { sizes, open_calls } = event else { return Ok(()) };
+        let MachineEvent::Held { sizes, open_calls } = event else { return Ok(()) };
         let span = self.spans.entry(scene.machine).or_default();
         *span = sizes.span.max(*span);
         if sizes.session_words > *span / 64 + WORDS_SPARE {

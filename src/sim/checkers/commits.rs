@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, Kept, Scene, Verdict};
-use crate::sim::event::Event;
+use crate::sim::event::MachineEvent;
 use crate::sim::trace::hash_of;
 
 #[derive(Default)]
@@ -18,18 +18,18 @@ impl Checker for Commits {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Started { application: index, .. } | Event::Restored { index } => {
+            MachineEvent::Started { application: index, .. } | MachineEvent::Restored { index } => {
                 self.through.insert(scene.machine, *index);
             }
-            Event::Applied { applied } => {
+            MachineEvent::Applied { applied } => {
                 self.applied.insert(applied.index, hash_of(applied.command.as_bytes()));
             }
-            Event::Reached { through } => {
+            MachineEvent::Reached { through } => {
                 self.through.insert(scene.machine, *through);
             }
-            Event::Commits { after, through, entries } => {
+            MachineEvent::Commits { after, through, entries } => {
                 let reached = self.through.get(&scene.machine).copied().unwrap_or(0);
                 if through > after && *through > reached {
                     return Err(format!("it read through {through}, and has applied through {reached}"));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, Kept, Scene, Verdict};
-use crate::sim::event::Event;
+use crate::sim::event::MachineEvent;
 
 #[derive(Default)]
 pub struct Completeness {
@@ -20,15 +20,15 @@ impl Checker for Completeness {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Reached { through } => {
+            MachineEvent::Reached { through } => {
                 let Some(link) = scene.logs.at(scene.machine, *through) else { return Ok(()) };
                 if self.committed.is_none_or(|(index, ..)| index < *through) {
                     self.committed = Some((*through, link.term, link.chain));
                 }
             }
-            Event::Leads { term } if self.leaders.insert(*term, scene.machine).is_none() => {
+            MachineEvent::Leads { term } if self.leaders.insert(*term, scene.machine).is_none() => {
                 let Some((index, committed_term, chain)) = self.committed else { return Ok(()) };
                 let has = scene.logs.at(scene.machine, index).map(|link| link.chain);
                 // The leader may have compacted this entry: then its snapshot contains it.

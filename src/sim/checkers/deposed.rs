@@ -2,7 +2,7 @@
 //! close connections, and short pauses of the leader cause no election.
 
 use super::{Checker, Scene, Verdict};
-use crate::sim::event::Event;
+use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 use crate::sim::plan::{Plan, LED_FROM};
 
@@ -19,8 +19,8 @@ impl Deposed {
 }
 
 impl Checker for Deposed {
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
-        let Event::Leads { term } = event else { return Ok(()) };
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+        let MachineEvent::Leads { term } = event else { return Ok(()) };
         match self.leader.replace((scene.machine, *term)) {
             Some((leader, before)) if before < *term && self.keeps_leader && scene.now >= LED_FROM => {
                 Err(format!("it leads in term {term}, and machine {leader} led well in term {before}"))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Checker, Kept, Scene, Verdict};
 use crate::engine::BOOTSTRAP;
-use crate::sim::event::Event;
+use crate::sim::event::MachineEvent;
 
 #[derive(Default)]
 pub struct Digests {
@@ -19,12 +19,14 @@ impl Checker for Digests {
         Ok(())
     }
 
-    fn see(&mut self, _: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, _: &Scene, event: &MachineEvent) -> Verdict {
         let (digests, applied, digest, of) = match event {
             // Before a node has applied anything, its members are those that it was started with.
-            Event::Digest { applied, .. } if *applied <= BOOTSTRAP.0 => return Ok(()),
-            Event::Digest { applied, digest } => (&mut self.engine, applied, digest, "engine"),
-            Event::ApplicationDigest { applied, digest } => (&mut self.application, applied, digest, "application"),
+            MachineEvent::Digest { applied, .. } if *applied <= BOOTSTRAP.0 => return Ok(()),
+            MachineEvent::Digest { applied, digest } => (&mut self.engine, applied, digest, "engine"),
+            MachineEvent::ApplicationDigest { applied, digest } => {
+                (&mut self.application, applied, digest, "application")
+            }
             _ => return Ok(()),
         };
         if digests.entry(*applied).or_insert(*digest) != digest {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, Kept, Scene, Verdict};
-use crate::sim::event::Event;
+use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
 #[derive(Default)]
@@ -16,8 +16,8 @@ impl Checker for Election {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
-        let Event::Leads { term } = event else { return Ok(()) };
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+        let MachineEvent::Leads { term } = event else { return Ok(()) };
         let leader = *self.0.entry(*term).or_insert(scene.machine);
         if leader != scene.machine {
             return Err(format!("it leads in term {term}, and so did machine {leader}"));

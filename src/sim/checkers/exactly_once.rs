@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, Kept, Scene, Verdict};
-use crate::sim::event::{Ended, Event};
+use crate::sim::event::{Ended, MachineEvent};
 use crate::sim::objects::decode;
 
 #[derive(Default)]
@@ -18,9 +18,9 @@ impl Checker for ExactlyOnce {
         Ok(())
     }
 
-    fn see(&mut self, _: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, _: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Applied { applied } => {
+            MachineEvent::Applied { applied } => {
                 let Some((call, _)) = decode(applied.command.payload()) else {
                     return Err(format!("entry {} is of no client", applied.index));
                 };
@@ -29,7 +29,7 @@ impl Checker for ExactlyOnce {
                     return Err(format!("call {call} was applied at {first} and at {}", applied.index));
                 }
             }
-            Event::CallEnded { call, how: Ended::Answered { index: Some(index), .. } }
+            MachineEvent::CallEnded { call, how: Ended::Answered { index: Some(index), .. } }
                 if self.applied.get(call) != Some(index) =>
             {
                 return Err(format!("call {call} was answered for entry {index}, which is not its own"));

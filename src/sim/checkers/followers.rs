@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{Checker, Scene, Verdict};
 use crate::engine::NodeId;
-use crate::sim::event::Event;
+use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
 #[derive(Default)]
@@ -15,11 +15,11 @@ pub struct Followers {
 }
 
 impl Checker for Followers {
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
-        if matches!(event, Event::Started { .. }) {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+        if matches!(event, MachineEvent::Started { .. }) {
             self.matched.retain(|(machine, _), _| *machine != scene.machine);
         }
-        let Event::Follow { term, last, peers } = event else { return Ok(()) };
+        let MachineEvent::Follow { term, last, peers } = event else { return Ok(()) };
         for peer in *peers {
             let before = self.matched.insert((scene.machine, peer.id), (*term, peer.matched));
             let before = before.filter(|(in_term, _)| in_term == term).map_or(0, |(_, matched)| matched);

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Checker, Kept, Scene, Verdict};
 use crate::engine::GroupId;
 use crate::sim::clock::SECOND;
-use crate::sim::event::{Ended, Ending, Event};
+use crate::sim::event::{Ended, Ending, MachineEvent};
 use crate::sim::plan::HEALED;
 
 /// If so many late calls to a group have no answer, the group works no more. Some calls have short deadlines.
 const SILENT: u64 = 6;
 
 #[derive(Default)]
-pub struct Groups {
+pub struct GroupsChecker {
     /// The newest group of each name.
     names: BTreeMap<String, GroupId>,
     /// Groups that a client has removed, or may have.
@@ -30,7 +30,7 @@ pub struct Groups {
     late: BTreeMap<GroupId, (u64, u64)>,
 }
 
-impl Groups {
+impl GroupsChecker {
     fn applied(&mut self, group: GroupId, index: u64, number: u64) -> Verdict {
         let first = *self.applied.entry((group, index)).or_insert(number);
         if first != number {
@@ -50,14 +50,14 @@ impl Groups {
     }
 }
 
-impl Checker for Groups {
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+impl Checker for GroupsChecker {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         let is_late = scene.now > HEALED + 5 * SECOND;
         match event {
-            Event::GroupRemoval { group } => {
+            MachineEvent::GroupRemoval { group } => {
                 self.removed.insert(*group);
             }
-            Event::GroupAdded { group, name } => {
+            MachineEvent::GroupAdded { group, name } => {
                 let newest = self.names.entry((*name).to_owned()).or_insert(*group);
                 let older = (*newest).min(*group);
                 *newest = (*newest).max(*group);
@@ -65,17 +65,17 @@ impl Checker for Groups {
                     return Err(format!("there are two groups called {name}: {older} and {newest}"));
                 }
             }
-            Event::GroupCalled { group, number } => {
+            MachineEvent::GroupCalled { group, number } => {
                 self.calls.insert(*number, (*group, None));
                 self.late.entry(*group).or_default().0 += u64::from(is_late);
             }
-            Event::GroupApplied { group, index, number } => return self.applied(*group, *index, *number),
-            Event::GroupReached { group, through, digest }
+            MachineEvent::GroupApplied { group, index, number } => return self.applied(*group, *index, *number),
+            MachineEvent::GroupReached { group, through, digest }
                 if self.digests.entry((*group, *through)).or_insert(*digest) != digest =>
             {
                 return Err(format!("through entry {through}, the state of group {group} differs elsewhere"));
             }
-            Event::GroupCallEnded { number, how } => {
+            MachineEvent::GroupCallEnded { number, how } => {
                 let Some((group, ended)) = self.calls.get_mut(number) else { return Ok(()) };
                 *ended = Some(*how);
                 let is_answered = matches!(how, Ended::Answered { .. } | Ended::AppliedWithoutResult { .. });

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::{Checker, Kept, Scene, Verdict};
 use crate::engine::membership::Retired;
 use crate::engine::BOOTSTRAP;
-use crate::sim::event::{ChangeEnded, Ended, Event, Stopped};
+use crate::sim::event::{ChangeEnded, Ended, MachineEvent, Stopped};
 use crate::sim::network::MachineId;
 
 #[derive(Default)]
@@ -37,9 +37,9 @@ impl Incarnations {
 }
 
 impl Checker for Incarnations {
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Started { begin, log, .. } => {
+            MachineEvent::Started { begin, log, .. } => {
                 self.known.remove(&scene.machine);
                 // An empty log: this is a new disk, after the node has left the cluster or lost its disk.
                 let is_new = *begin <= BOOTSTRAP && log.is_empty();
@@ -54,7 +54,7 @@ impl Checker for Incarnations {
                     return Err(format!("recovered, it does not hold what its log held through {last}"));
                 }
             }
-            Event::Members(standpoint) => {
+            MachineEvent::Members(standpoint) => {
                 let knows_itself = standpoint.membership.members.contains_key(&standpoint.id);
                 if knows_itself {
                     self.known.insert(scene.machine)
@@ -63,18 +63,18 @@ impl Checker for Incarnations {
                 };
             }
             // A node that is not a member yet had no part in the old cluster, and may still join the recovered one.
-            Event::Called { call, .. } | Event::CalledForChange { call, .. }
+            MachineEvent::Called { call, .. } | MachineEvent::CalledForChange { call, .. }
                 if scene.is_outside && self.known.contains(&scene.machine) =>
             {
                 self.vain.insert(*call);
             }
-            Event::CallEnded { call, how: Ended::Answered { .. } }
-            | Event::ChangeCallEnded { call, how: ChangeEnded::Done { .. } }
+            MachineEvent::CallEnded { call, how: Ended::Answered { .. } }
+            | MachineEvent::ChangeCallEnded { call, how: ChangeEnded::Done { .. } }
                 if self.vain.contains(call) =>
             {
                 return Err(format!("call {call} is answered by a node that the cluster was recovered without"));
             }
-            Event::Stopped { why } => return self.stopped(scene, why),
+            MachineEvent::Stopped { why } => return self.stopped(scene, why),
             _ => {}
         }
         Ok(())

@@ -3,16 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use super::linearizable::{check, Call};
+use super::linearizable::{check, HistoryCall};
 use super::{Checker, Judged, Kept, Scene, Verdict};
 use crate::sim::clock::Time;
-use crate::sim::event::{Ended, Ending, Event};
-use crate::sim::objects::{kind, Action, Key, Operation};
+use crate::sim::event::{Ended, Ending, MachineEvent};
+use crate::sim::objects::{kind, Key, ObjectAction, Operation};
 
 #[derive(Default)]
 pub struct Linearizability {
     open: BTreeMap<u64, (Operation, Time)>,
-    histories: BTreeMap<Key, Vec<Call>>,
+    histories: BTreeMap<Key, Vec<HistoryCall>>,
     /// Objects with lower keys were used before a recovery, which may have lost some of their changes: later calls on
     /// them are ignored.
     fresh_keys: Key,
@@ -22,8 +22,8 @@ pub struct Linearizability {
 impl Linearizability {
     fn judge(&mut self) -> Verdict {
         for (operation, called) in std::mem::take(&mut self.open).into_values() {
-            if operation.action != Action::Read {
-                let call = Call { called, ended: None, action: operation.action, answer: None };
+            if operation.action != ObjectAction::Read {
+                let call = HistoryCall { called, ended: None, action: operation.action, answer: None };
                 self.histories.entry(operation.key).or_default().push(call);
             }
         }
@@ -44,23 +44,23 @@ impl Linearizability {
 }
 
 impl Checker for Linearizability {
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Called { call, operation, .. } if operation.key >= self.fresh_keys => {
+            MachineEvent::Called { call, operation, .. } if operation.key >= self.fresh_keys => {
                 self.open.insert(*call, (*operation, scene.now));
             }
-            Event::CallEnded { call, how } => {
+            MachineEvent::CallEnded { call, how } => {
                 let Some((operation, called)) = self.open.remove(call) else { return Ok(()) };
                 let history = self.histories.entry(operation.key).or_default();
                 let action = operation.action;
                 match how {
                     Ended::Answered { answer, .. } => {
-                        history.push(Call { called, ended: Some(scene.now), action, answer: Some(*answer) });
+                        history.push(HistoryCall { called, ended: Some(scene.now), action, answer: Some(*answer) });
                     }
                     // A call without effect cannot contradict the others.
                     Ended::NotCommitted => {}
-                    _ if action == Action::Read => {}
-                    _ => history.push(Call { called, ended: None, action, answer: None }),
+                    _ if action == ObjectAction::Read => {}
+                    _ => history.push(HistoryCall { called, ended: None, action, answer: None }),
                 }
             }
             _ => {}

@@ -15,7 +15,7 @@
 use std::collections::HashSet;
 
 use crate::sim::clock::{Time, SECOND};
-use crate::sim::objects::{Action, Answer, Key, Object};
+use crate::sim::objects::{Answer, Key, Object, ObjectAction};
 
 /// Steps after which a search ends without a decision.
 const STEPS_MAX: usize = 300_000;
@@ -32,18 +32,18 @@ pub fn shows_too_little(undecided: u64, histories: u64) -> bool {
 
 /// One call of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct HistoryCall {
     /// When it began.
     pub called: Time,
     /// When it ended. `None` if it never did, or if it is not known whether it took effect.
     pub ended: Option<Time>,
     /// What it was to do.
-    pub action: Action,
+    pub action: ObjectAction,
     /// Its answer, if that is known.
     pub answer: Option<Answer>,
 }
 
-impl std::fmt::Display for Call {
+impl std::fmt::Display for HistoryCall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let seconds = |time: Time| time as f64 / SECOND as f64;
         let ended = self.ended.map_or("never".into(), |ended| format!("{:.4}", seconds(ended)));
@@ -52,7 +52,7 @@ impl std::fmt::Display for Call {
 }
 
 /// Whether this history of the object `key` is linearizable. `None` if the search took too many steps.
-pub fn check(key: Key, history: &[Call]) -> Option<bool> {
+pub fn check(key: Key, history: &[HistoryCall]) -> Option<bool> {
     let mut calls = history.to_vec();
     calls.sort_by_key(|call| (call.called, call.ended));
     make_anonymous(&mut calls);
@@ -61,12 +61,12 @@ pub fn check(key: Key, history: &[Call]) -> Option<bool> {
 }
 
 /// Replaces all pushed values that appear in no answer by one value.
-fn make_anonymous(calls: &mut [Call]) {
+fn make_anonymous(calls: &mut [HistoryCall]) {
     let returned = calls.iter().filter_map(|call| call.answer.flatten()).collect::<HashSet<_>>();
     let unused = (0..).find(|value| !returned.contains(value)).unwrap_or_default();
     for call in calls {
-        if matches!(call.action, Action::Push(value) if !returned.contains(&value)) {
-            call.action = Action::Push(unused);
+        if matches!(call.action, ObjectAction::Push(value) if !returned.contains(&value)) {
+            call.action = ObjectAction::Push(unused);
         }
     }
 }
@@ -75,7 +75,7 @@ fn make_anonymous(calls: &mut [Call]) {
 type Taken = Vec<u64>;
 
 struct Search<'a> {
-    calls: &'a [Call],
+    calls: &'a [HistoryCall],
     tried: HashSet<(Taken, Object)>,
     steps: usize,
 }
@@ -150,7 +150,7 @@ impl Search<'_> {
             if !is_its_turn || call.called > earliest_end || is_taken(at) {
                 continue;
             }
-            let is_the_same = |other: &Call| other.ended.is_none() && other.action == call.action;
+            let is_the_same = |other: &HistoryCall| other.ended.is_none() && other.action == call.action;
             if round > ENDED && (0..at).any(|earlier| is_the_same(&self.calls[earlier]) && !is_taken(earlier)) {
                 continue;
             }
@@ -179,44 +179,44 @@ impl Search<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::objects::{kind, Kind};
+    use crate::sim::objects::{kind, ObjectKind};
 
     const REGISTER: Key = 0;
     const COUNTER: Key = 1;
     const QUEUE: Key = 2;
 
-    fn call(called: Time, ended: Time, action: Action, answer: Answer) -> Call {
-        Call { called, ended: Some(ended), action, answer: Some(answer) }
+    fn call(called: Time, ended: Time, action: ObjectAction, answer: Answer) -> HistoryCall {
+        HistoryCall { called, ended: Some(ended), action, answer: Some(answer) }
     }
 
-    fn unknown(called: Time, action: Action) -> Call {
-        Call { called, ended: None, action, answer: None }
+    fn unknown(called: Time, action: ObjectAction) -> HistoryCall {
+        HistoryCall { called, ended: None, action, answer: None }
     }
 
     #[test]
     fn a_read_sees_the_last_write_that_ended_before_it() {
-        let write = |at, value, before| call(at, at + 5, Action::Write(value), before);
-        let history = [write(0, 1, None), write(10, 2, Some(1)), call(20, 25, Action::Read, Some(2))];
+        let write = |at, value, before| call(at, at + 5, ObjectAction::Write(value), before);
+        let history = [write(0, 1, None), write(10, 2, Some(1)), call(20, 25, ObjectAction::Read, Some(2))];
         assert_eq!(check(REGISTER, &history), Some(true));
-        let stale = [history[0], history[1], call(20, 25, Action::Read, Some(1))];
+        let stale = [history[0], history[1], call(20, 25, ObjectAction::Read, Some(1))];
         assert_eq!(check(REGISTER, &stale), Some(false));
-        let during = [history[0], history[1], call(12, 25, Action::Read, Some(1))];
+        let during = [history[0], history[1], call(12, 25, ObjectAction::Read, Some(1))];
         assert_eq!(check(REGISTER, &during), Some(true), "the second write may come after the read");
     }
 
     #[test]
     fn two_reads_one_after_the_other_do_not_go_back() {
-        let write = call(0, 100, Action::Write(7), None);
-        let forth = [write, call(10, 20, Action::Read, None), call(30, 40, Action::Read, Some(7))];
+        let write = call(0, 100, ObjectAction::Write(7), None);
+        let forth = [write, call(10, 20, ObjectAction::Read, None), call(30, 40, ObjectAction::Read, Some(7))];
         assert_eq!(check(REGISTER, &forth), Some(true));
-        let back = [write, call(10, 20, Action::Read, Some(7)), call(30, 40, Action::Read, None)];
+        let back = [write, call(10, 20, ObjectAction::Read, Some(7)), call(30, 40, ObjectAction::Read, None)];
         assert_eq!(check(REGISTER, &back), Some(false));
     }
 
     #[test]
     fn a_call_of_unknown_end_may_take_effect_late_or_never() {
-        let lost = unknown(0, Action::Add(5));
-        let read = |at, value| call(at, at + 5, Action::Read, Some(value));
+        let lost = unknown(0, ObjectAction::Add(5));
+        let read = |at, value| call(at, at + 5, ObjectAction::Read, Some(value));
         assert_eq!(check(COUNTER, &[lost, read(10, 0), read(20, 0)]), Some(true));
         assert_eq!(check(COUNTER, &[lost, read(10, 0), read(20, 5)]), Some(true));
         assert_eq!(check(COUNTER, &[lost, read(10, 5), read(20, 0)]), Some(false));
@@ -225,8 +225,8 @@ mod tests {
 
     #[test]
     fn a_queue_gives_everything_once_and_in_order() {
-        let push = |at, value, length| call(at, at + 5, Action::Push(value), Some(length));
-        let pop = |at, value| call(at, at + 5, Action::Pop, value);
+        let push = |at, value, length| call(at, at + 5, ObjectAction::Push(value), Some(length));
+        let pop = |at, value| call(at, at + 5, ObjectAction::Pop, value);
         assert_eq!(check(QUEUE, &[push(0, 1, 1), push(10, 2, 2), pop(20, Some(1)), pop(30, Some(2))]), Some(true));
         assert_eq!(check(QUEUE, &[push(0, 1, 1), push(10, 2, 2), pop(20, Some(2))]), Some(false));
         assert_eq!(check(QUEUE, &[push(0, 1, 1), pop(10, Some(1)), pop(20, Some(1))]), Some(false));
@@ -235,14 +235,14 @@ mod tests {
 
     #[test]
     fn many_calls_at_once_are_judged_in_reasonable_time() {
-        let adds = (0..60).map(|at| call(at, 1000 + at, Action::Add(1), Some(at + 1)));
-        let lost = (0..10).map(|at| unknown(at, Action::Add(1)));
+        let adds = (0..60).map(|at| call(at, 1000 + at, ObjectAction::Add(1), Some(at + 1)));
+        let lost = (0..10).map(|at| unknown(at, ObjectAction::Add(1)));
         let history = adds.chain(lost).collect::<Vec<_>>();
         assert_eq!(check(COUNTER, &history), Some(true));
     }
 
     /// The search without any shortcuts, to compare with.
-    fn is_linearizable(calls: &[Call], object: &Object) -> bool {
+    fn is_linearizable(calls: &[HistoryCall], object: &Object) -> bool {
         let earliest_end = calls.iter().filter_map(|call| call.ended).min();
         let Some(earliest_end) = earliest_end else { return true };
         (0..calls.len()).filter(|at| calls[*at].called <= earliest_end).any(|at| {
@@ -254,16 +254,16 @@ mod tests {
     }
 
     /// Draws a history that is linearizable, or nearly.
-    fn draw(key: Key, rng: &mut fastrand::Rng) -> Vec<Call> {
+    fn draw(key: Key, rng: &mut fastrand::Rng) -> Vec<HistoryCall> {
         let mut object = Object::new(key);
         let calls = (0..rng.u64(2..8)).map(|number| {
             let action = match (kind(key), rng.u32(0..4)) {
-                (_, 0) => Action::Read,
-                (Kind::Register, 1) => Action::CompareAndSet(Some(rng.u64(0..3)), number),
-                (Kind::Register, _) => Action::Write(rng.u64(0..3)),
-                (Kind::Counter, _) => Action::Add(rng.u64(1..3)),
-                (Kind::Queue, 1) => Action::Pop,
-                (Kind::Queue, _) => Action::Push(rng.u64(0..9)),
+                (_, 0) => ObjectAction::Read,
+                (ObjectKind::Register, 1) => ObjectAction::CompareAndSet(Some(rng.u64(0..3)), number),
+                (ObjectKind::Register, _) => ObjectAction::Write(rng.u64(0..3)),
+                (ObjectKind::Counter, _) => ObjectAction::Add(rng.u64(1..3)),
+                (ObjectKind::Queue, 1) => ObjectAction::Pop,
+                (ObjectKind::Queue, _) => ObjectAction::Push(rng.u64(0..9)),
             };
             let is_lost = rng.u32(0..3) == 0;
             let takes_effect = !is_lost || rng.bool();
@@ -271,7 +271,7 @@ mod tests {
             let answer = if rng.u32(0..8) == 0 { Some(rng.u64(0..4)) } else { answer };
             let (called, ended) = (10 * number - rng.u64(0..=10 * number), 10 * number + rng.u64(0..30));
             let ended = Some(ended).filter(|_| !is_lost);
-            Call { called, ended, action, answer: Some(answer).filter(|_| !is_lost && rng.u32(0..9) > 0) }
+            HistoryCall { called, ended, action, answer: Some(answer).filter(|_| !is_lost && rng.u32(0..9) > 0) }
         });
         calls.collect()
     }
@@ -292,12 +292,13 @@ mod tests {
 
     #[test]
     fn pushes_and_pops_of_unknown_end_are_judged_in_reasonable_time() {
-        let lost = (0..24).map(|at| unknown(at, if at % 3 == 0 { Action::Pop } else { Action::Push(1000 + at) }));
+        let lost =
+            (0..24).map(|at| unknown(at, if at % 3 == 0 { ObjectAction::Pop } else { ObjectAction::Push(1000 + at) }));
         let known = (0..40).map(|at| {
             let called = 100 + 10 * at;
             match at % 2 {
-                0 => call(called, called + 15, Action::Push(at), Some(at / 2 % 5 + 1)),
-                _ => call(called, called + 15, Action::Pop, Some(at - 1)),
+                0 => call(called, called + 15, ObjectAction::Push(at), Some(at / 2 % 5 + 1)),
+                _ => call(called, called + 15, ObjectAction::Pop, Some(at - 1)),
             }
         });
         assert!(check(QUEUE, &lost.chain(known).collect::<Vec<_>>()).is_some());

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checker, Kept, Scene, Verdict};
 use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{Ending, Event};
+use crate::sim::event::{Ending, MachineEvent};
 use crate::sim::network::{MachineId, REMOTES};
 
 #[derive(Default)]
-pub struct Locks {
+pub struct LocksChecker {
     names: BTreeMap<u64, Name>,
 }
 
@@ -33,22 +33,22 @@ impl Name {
     }
 }
 
-impl Checker for Locks {
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+impl Checker for LocksChecker {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         let (machine, now) = (scene.machine, scene.now);
         match event {
-            Event::Stopped { .. } => self.names.values_mut().for_each(|name| name.leaves(machine)),
-            Event::WantsLock { name } => {
+            MachineEvent::Stopped { .. } => self.names.values_mut().for_each(|name| name.leaves(machine)),
+            MachineEvent::WantsLock { name } => {
                 self.names.entry(*name).or_default().wanted_by.insert(machine);
             }
-            Event::LeavesLock { name } => self.names.entry(*name).or_default().leaves(machine),
-            Event::RefusedLock { name } => {
+            MachineEvent::LeavesLock { name } => self.names.entry(*name).or_default().leaves(machine),
+            MachineEvent::RefusedLock { name } => {
                 let is_free = self.names.get(name).is_none_or(|it| it.wanted_by.iter().all(|other| *other == machine));
                 if is_free {
                     return Err(format!("it is refused lock {name}, which no other client wants"));
                 }
             }
-            Event::HoldsLock { name: key, token, until } => {
+            MachineEvent::HoldsLock { name: key, token, until } => {
                 let name = self.names.entry(*key).or_default();
                 if (*token, machine) != name.newest {
                     if *token <= name.newest.0 {
@@ -67,7 +67,7 @@ impl Checker for Locks {
                 }
                 name.held_by.insert(machine, *until);
             }
-            Event::Ticked { name: key, at_ns, token } => {
+            MachineEvent::Ticked { name: key, at_ns, token } => {
                 let ticks = &mut self.names.entry(*key).or_default().ticks;
                 let earlier = ticks.range(..*token).next_back().filter(|(_, at)| **at >= *at_ns);
                 let later = ticks.range(*token..).next().filter(|(_, at)| **at <= *at_ns);

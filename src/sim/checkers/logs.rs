@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use raft::eraftpb::Entry;
 
 use crate::engine::BOOTSTRAP;
-use crate::sim::event::Event;
+use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 use crate::sim::trace::{hash_of, mixed};
 
 /// One entry of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Link {
+pub struct ChainedEntry {
     /// The entry's term.
     pub term: u64,
     /// A hash of this entry and all before it.
@@ -24,8 +24,8 @@ const NOTHING: u64 = 0;
 #[derive(Debug)]
 struct Log {
     /// The last entry before the log's beginning: its index, term and hash.
-    begin: (u64, Link),
-    links: Vec<Link>,
+    begin: (u64, ChainedEntry),
+    links: Vec<ChainedEntry>,
 }
 
 /// The logs of all machines.
@@ -39,14 +39,14 @@ pub struct Logs {
 
 impl Logs {
     /// Updates the logs from an event.
-    pub fn see(&mut self, machine: MachineId, event: &Event) {
+    pub fn see(&mut self, machine: MachineId, event: &MachineEvent) {
         match event {
-            Event::Started { begin, log, .. } => {
+            MachineEvent::Started { begin, log, .. } => {
                 self.begin(machine, *begin);
                 self.append(machine, log);
             }
-            Event::Installed { begin } => self.begin(machine, *begin),
-            Event::Appended { entries, .. } => self.append(machine, entries),
+            MachineEvent::Installed { begin } => self.begin(machine, *begin),
+            MachineEvent::Appended { entries, .. } => self.append(machine, entries),
             _ => {}
         }
     }
@@ -56,7 +56,7 @@ impl Logs {
         let known = if begin == BOOTSTRAP { Some(NOTHING) } else { self.seen.get(&begin).copied() };
         // If no machine ever had this entry, a unique hash ensures that nothing after it matches.
         let chain = known.unwrap_or_else(|| mixed(index, mixed(term, machine as u64)));
-        self.machines.insert(machine, Log { begin: (index, Link { term, chain }), links: Vec::new() });
+        self.machines.insert(machine, Log { begin: (index, ChainedEntry { term, chain }), links: Vec::new() });
     }
 
     fn append(&mut self, machine: MachineId, entries: &[Entry]) {
@@ -66,14 +66,14 @@ impl Logs {
             log.links.truncate(at);
             let before = log.links.last().map_or(log.begin.1.chain, |link| link.chain);
             let content = mixed(hash_of(&entry.data), mixed(entry.entry_type as u64, mixed(entry.term, entry.index)));
-            let link = Link { term: entry.term, chain: mixed(before, content) };
+            let link = ChainedEntry { term: entry.term, chain: mixed(before, content) };
             self.seen.insert((entry.index, entry.term), link.chain);
             log.links.push(link);
         }
     }
 
     /// The entry at this index.
-    pub fn at(&self, machine: MachineId, index: u64) -> Option<Link> {
+    pub fn at(&self, machine: MachineId, index: u64) -> Option<ChainedEntry> {
         let log = self.machines.get(&machine)?;
         match index.checked_sub(log.begin.0 + 1) {
             Some(at) => log.links.get(at as usize).copied(),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use raft::eraftpb::Entry;
 
 use super::{Checker, Kept, Scene, Verdict};
-use crate::sim::event::Event;
+use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
 /// An entry that is or was in a log.
@@ -51,9 +51,9 @@ impl Checker for Matching {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Started { log, .. } => {
+            MachineEvent::Started { log, .. } => {
                 // The log on a disk has no gaps.
                 let gap = log.windows(2).find(|pair| pair[1].index != pair[0].index + 1);
                 if let Some(pair) = gap {
@@ -66,7 +66,7 @@ impl Checker for Matching {
                 });
                 self.compare(scene, log)
             }
-            Event::Appended { entries, .. } => {
+            MachineEvent::Appended { entries, .. } => {
                 let first = entries.first().map_or(0, |entry| entry.index);
                 let expected = scene.logs.last(scene.machine);
                 let last = entries.last().map_or(0, |entry| entry.index);

@@ -5,28 +5,28 @@ mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::model::{Became, EntryEffect, Model, State};
+use self::model::{Became, EntryEffect, Model, ModelMembers};
 use super::{Checker, Kept, Scene, Verdict};
 use crate::engine::formation::Identity;
 use crate::engine::membership::{Change, Membership};
 use crate::engine::{NodeId, BOOTSTRAP};
 use crate::node::initiative::NAME;
 use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{ChangeEnded, Ending, Event, Standpoint, Stopped};
+use crate::sim::event::{ChangeEnded, Ending, MachineEvent, Standpoint, Stopped};
 use crate::sim::plan::END;
 
 /// The time within which a joint configuration must be left.
 const LEFT_WITHIN: Time = 5 * SECOND;
 
 #[derive(Default)]
-pub struct Members {
+pub struct MembersChecker {
     /// What the entries in any log mean, by index and term, until they are known to be committed.
     effects: BTreeMap<(u64, u64), EntryEffect>,
     model: Model,
     /// The index up to which the model contains the log.
     through: u64,
     /// The members after each entry that changed them.
-    states: BTreeMap<u64, State>,
+    states: BTreeMap<u64, ModelMembers>,
     /// When the last joint configuration was entered.
     joint_since: Time,
     /// The indexes of commands that must be applied.
@@ -45,7 +45,7 @@ pub struct Members {
     left: BTreeSet<NodeId>,
 }
 
-impl Members {
+impl MembersChecker {
     fn follow(&mut self, scene: &Scene, standpoint: &Standpoint) -> Verdict {
         let Standpoint { cursors, conf, membership, .. } = *standpoint;
         if self.states.is_empty() {
@@ -148,11 +148,11 @@ impl Members {
     }
 }
 
-impl Checker for Members {
+impl Checker for MembersChecker {
     fn recovered(&mut self, kept: &Kept) -> Verdict {
         let (id, conf, membership) = (kept.recovered.id, kept.recovered.conf, kept.recovered.membership);
         let before = self.states.range(..=kept.through).next_back().map(|(_, state)| state.clone()).unwrap_or_default();
-        let state = State::recovered(membership);
+        let state = ModelMembers::recovered(membership);
         state.compare(conf, membership)?;
         if state.voters != BTreeSet::from([id]) {
             return Err(format!("node {id} goes on alone, with the members {:?}", state.voters));
@@ -175,27 +175,31 @@ impl Checker for Members {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Started { log: entries, .. } | Event::Appended { entries, .. } => {
+            MachineEvent::Started { log: entries, .. } | MachineEvent::Appended { entries, .. } => {
                 for entry in entries.iter().filter(|entry| entry.index > self.through) {
                     // This may replace an entry with the same index and term: a sole voter that lost the first one
                     // before any other node had received it writes another.
                     self.effects.insert((entry.index, entry.term), EntryEffect::of(entry));
                 }
             }
-            Event::Members(standpoint) => return self.follow(scene, standpoint),
-            Event::Applied { applied } if applied.index <= self.through && !self.counts.contains(&applied.index) => {
+            MachineEvent::Members(standpoint) => return self.follow(scene, standpoint),
+            MachineEvent::Applied { applied }
+                if applied.index <= self.through && !self.counts.contains(&applied.index) =>
+            {
                 let origin = applied.command.header().origin;
                 return Err(format!("it applied entry {} of node {origin}, which does not count", applied.index));
             }
-            Event::CalledForChange { call, changes, .. } => drop(self.calls.insert(*call, changes.to_vec())),
-            Event::ChangeCallEnded { call, how } => return self.ended(*call, how),
-            Event::Displaces { id, is_healthy: true } => {
+            MachineEvent::CalledForChange { call, changes, .. } => drop(self.calls.insert(*call, changes.to_vec())),
+            MachineEvent::ChangeCallEnded { call, how } => return self.ended(*call, how),
+            MachineEvent::Displaces { id, is_healthy: true } => {
                 return Err(format!("it takes the place of node {id}, which has lost nothing"));
             }
             // A node that had not caught up cannot distinguish its removal from an earlier recovery without it.
-            Event::Stopped { why: Stopped::Removed(id) | Stopped::Superseded(id) } => drop(self.left.insert(*id)),
+            MachineEvent::Stopped { why: Stopped::Removed(id) | Stopped::Superseded(id) } => {
+                self.left.insert(*id);
+            }
             _ => {}
         }
         Ok(())

@@ -35,7 +35,7 @@ use raft::eraftpb::{ConfState, Entry};
 
 use self::logs::Logs;
 use super::clock::{Time, SECOND};
-use super::event::{Ending, Event};
+use super::event::{Ending, MachineEvent};
 use super::network::MachineId;
 use super::objects::{decode, Key};
 use super::plan::Plan;
@@ -122,7 +122,7 @@ pub struct Judged {
 
 trait Checker {
     /// Checks an event.
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict;
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict;
 
     /// The cluster was recovered: the checker forgets what the recovery did not keep, because that may be lost.
     fn recovered(&mut self, _kept: &Kept) -> Verdict {
@@ -173,7 +173,7 @@ impl Checkers {
             ("outcome truth", Box::<outcomes::Outcomes>::default()),
             ("nothing acknowledged is lost", Box::<acknowledged::Acknowledged>::default()),
             ("time never runs back", Box::<time::Time>::default()),
-            ("the members are what the log says", Box::<members::Members>::default()),
+            ("the members are what the log says", Box::<members::MembersChecker>::default()),
             ("one incarnation follows another", Box::<incarnations::Incarnations>::default()),
             ("no leader is deposed in vain", Box::new(deposed::Deposed::new(plan))),
             ("only voters count", Box::new(voters::Voters::new(&plan.tuning))),
@@ -183,15 +183,15 @@ impl Checkers {
             ("every await ends", Box::<awaits::Awaits>::default()),
             ("the cluster recovers", Box::new(recovery::Recovery::new(plan.nodes))),
             ("linearizability", Box::<linearizability::Linearizability>::default()),
-            ("one holder at a time", Box::<locks::Locks>::default()),
-            ("groups are apart", Box::<groups::Groups>::default()),
+            ("one holder at a time", Box::<locks::LocksChecker>::default()),
+            ("groups are apart", Box::<groups::GroupsChecker>::default()),
         ];
         let (logs, applied, outsiders) = (Logs::default(), BTreeMap::new(), BTreeSet::new());
         Self { logs, checkers, applied, outsiders, violation: None }
     }
 
     /// Passes an event to all checkers, until one finds a violation.
-    pub fn see(&mut self, now: Time, machine: MachineId, event: &Event) {
+    pub fn see(&mut self, now: Time, machine: MachineId, event: &MachineEvent) {
         if self.violation.is_some() {
             return;
         }
@@ -199,7 +199,7 @@ impl Checkers {
         if !is_outside {
             self.logs.see(machine, event);
         }
-        if let Event::Reached { through } = event {
+        if let MachineEvent::Reached { through } = event {
             let new = (self.reached() + 1..=*through).filter(|_| !is_outside);
             let new = new.filter_map(|index| Some((index, self.logs.at(machine, index)?.chain)));
             self.applied.extend(new.collect::<Vec<_>>());
@@ -224,7 +224,7 @@ impl Checkers {
     /// nodes that it left behind. Everything else must be as it was.
     pub fn recover(&mut self, now: Time, recovered: &Recovered) -> (u64, u64) {
         let Recovered { machine, begin, log, .. } = *recovered;
-        self.logs.see(machine, &Event::Started { begin, log, application: 0 });
+        self.logs.see(machine, &MachineEvent::Started { begin, log, application: 0 });
         let is_there =
             |(index, chain): &(&u64, &u64)| self.logs.at(machine, **index).is_some_and(|at| at.chain == **chain);
         let shared = self.applied.iter().rev().find(is_there);

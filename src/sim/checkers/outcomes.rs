@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checker, Kept, Scene, Verdict};
-use crate::sim::event::{Ended, Ending, Event};
+use crate::sim::event::{Ended, Ending, MachineEvent};
 use crate::sim::objects::decode;
 
 #[derive(Default)]
@@ -26,22 +26,22 @@ impl Checker for Outcomes {
         Ok(())
     }
 
-    fn see(&mut self, _: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, _: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Applied { applied } => {
+            MachineEvent::Applied { applied } => {
                 let Some((call, _)) = decode(applied.command.payload()) else { return Ok(()) };
                 self.applied.entry(call).or_insert(applied.index);
                 if self.not_committed.contains(&call) {
                     return Err(format!("call {call} ended as not committed, and is applied at {}", applied.index));
                 }
             }
-            Event::CallEnded { call, how: Ended::NotCommitted } => {
+            MachineEvent::CallEnded { call, how: Ended::NotCommitted } => {
                 self.not_committed.insert(*call);
                 if let Some(index) = self.applied.get(call) {
                     return Err(format!("call {call} ends as not committed, and was applied at {index}"));
                 }
             }
-            Event::CallEnded { call, how: Ended::AppliedWithoutResult { index } } => {
+            MachineEvent::CallEnded { call, how: Ended::AppliedWithoutResult { index } } => {
                 self.without_result.insert(*call, *index);
             }
             _ => {}

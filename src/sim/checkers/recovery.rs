@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{Checker, Scene, Verdict};
 use crate::sim::clock::SECOND;
-use crate::sim::event::{Ended, Ending, Event, Standing};
+use crate::sim::event::{Ended, Ending, MachineEvent, Standing};
 use crate::sim::network::MachineId;
 use crate::sim::plan::HEALED;
 
@@ -23,8 +23,9 @@ impl Recovery {
 }
 
 impl Checker for Recovery {
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
-        if let Event::CallEnded { how: Ended::Answered { .. } | Ended::AppliedWithoutResult { .. }, .. } = event {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+        if let MachineEvent::CallEnded { how: Ended::Answered { .. } | Ended::AppliedWithoutResult { .. }, .. } = event
+        {
             if scene.now > HEALED + 5 * SECOND {
                 *self.answered.entry(scene.machine).or_default() += 1;
             }

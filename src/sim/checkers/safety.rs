@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Checker, Kept, Scene, Verdict};
 use crate::engine::BOOTSTRAP;
-use crate::sim::event::Event;
+use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 use crate::sim::trace::{hash_of, mixed};
 
@@ -25,19 +25,19 @@ impl Checker for Safety {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         let (cursor, last) = self.cursors.get(&scene.machine).copied().unwrap_or((BOOTSTRAP.0, 0));
         match event {
-            Event::Started { application, .. } => {
+            MachineEvent::Started { application, .. } => {
                 self.cursors.insert(scene.machine, (*application, 0));
             }
-            Event::Restored { index } => {
+            MachineEvent::Restored { index } => {
                 if *index < cursor {
                     return Err(format!("its application went back from {cursor} to the snapshot at {index}"));
                 }
                 self.cursors.insert(scene.machine, (*index, 0));
             }
-            Event::Applied { applied } => {
+            MachineEvent::Applied { applied } => {
                 if applied.index <= last || applied.index <= cursor {
                     return Err(format!("it applied entry {} after entry {last}, from {cursor} on", applied.index));
                 }
@@ -48,7 +48,7 @@ impl Checker for Safety {
                     return Err(format!("it applied another entry {} than others", applied.index));
                 }
             }
-            Event::Reached { through } => {
+            MachineEvent::Reached { through } => {
                 if *through < cursor || *through < last {
                     return Err(format!("its cursor went from {cursor} to {through}, and it had applied {last}"));
                 }

@@ -1,7 +1,7 @@
 //! A node stops, or refuses to start, only for a good reason.
 
 use super::{Checker, Scene, Verdict};
-use crate::sim::event::{Event, Stopped};
+use crate::sim::event::{MachineEvent, Stopped};
 
 pub struct Stops;
 
@@ -10,9 +10,9 @@ impl Checker for Stops {
         true
     }
 
-    fn see(&mut self, _: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, _: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Stopped { why: Stopped::ByItself(reason) } => Err(reason.clone()),
+            MachineEvent::Stopped { why: Stopped::ByItself(reason) } => Err(reason.clone()),
             _ => Ok(()),
         }
     }

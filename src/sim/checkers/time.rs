@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, Scene, Verdict};
-use crate::sim::event::Event;
+use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
 #[derive(Default)]
 pub struct Time(BTreeMap<MachineId, u64>);
 
 impl Checker for Time {
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Started { .. } | Event::Restored { .. } => {
+            MachineEvent::Started { .. } | MachineEvent::Restored { .. } => {
                 self.0.insert(scene.machine, 0);
             }
-            Event::Applied { applied } => {
+            MachineEvent::Applied { applied } => {
                 let stamp = applied.command.header().timestamp_ns;
                 let before = self.0.insert(scene.machine, stamp).unwrap_or(0);
                 if stamp < before {

@@ -9,7 +9,7 @@ use raft::eraftpb::{ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};
 use super::{Checker, Kept, Scene, Verdict};
 use crate::engine::{Cursors, NodeId};
 use crate::node::Tuning;
-use crate::sim::event::{Event, Standpoint};
+use crate::sim::event::{MachineEvent, Standpoint};
 use crate::sim::members::has_quorum;
 use crate::sim::network::MachineId;
 
@@ -124,21 +124,21 @@ impl Checker for Voters {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &Event) -> Verdict {
+    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
         match event {
-            Event::Started { .. } | Event::Stopped { .. } => drop(self.known.remove(&scene.machine)),
-            Event::Voted { term, from, to } => drop(self.votes.entry((*term, *to)).or_default().insert(*from)),
-            Event::Acknowledged { term, from, to, index } => {
+            MachineEvent::Started { .. } | MachineEvent::Stopped { .. } => drop(self.known.remove(&scene.machine)),
+            MachineEvent::Voted { term, from, to } => drop(self.votes.entry((*term, *to)).or_default().insert(*from)),
+            MachineEvent::Acknowledged { term, from, to, index } => {
                 let highest = self.acknowledged.entry((*term, *to, *from)).or_default();
                 *highest = (*highest).max(*index);
             }
-            Event::Leads { term } => {
+            MachineEvent::Leads { term } => {
                 if let Some(known) = self.known.get_mut(&scene.machine).filter(|known| known.leads_in != *term) {
                     (known.won, known.leads_in) = (Some(*term), *term);
                 }
             }
-            Event::Appended { term: Some(term), entries } => return self.append(scene.machine, *term, entries),
-            Event::Members(standpoint) => return self.stand(scene.machine, standpoint),
+            MachineEvent::Appended { term: Some(term), entries } => return self.append(scene.machine, *term, entries),
+            MachineEvent::Members(standpoint) => return self.stand(scene.machine, standpoint),
             _ => {}
         }
         Ok(())

@@ -20,7 +20,7 @@ const FORMAT_PREFIX: &str = "aioraft data directory, format ";
 
 /// raft-engine's two queues of files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Queue {
+pub(super) enum FileQueue {
     /// Takes all new batches.
     Append,
     /// Takes the live data of old append files, so that these can be deleted.
@@ -28,22 +28,22 @@ pub(super) enum Queue {
 }
 
 /// Parses the name of a log file.
-pub(super) fn parse_name(path: &Path) -> Option<(Queue, u64)> {
+pub(super) fn parse_name(path: &Path) -> Option<(FileQueue, u64)> {
     let name = path.file_name()?.to_str()?;
     let (number, suffix) = name.split_at_checked(16)?;
     let queue = match suffix {
-        ".raftlog" => Queue::Append,
-        ".rewrite" => Queue::Rewrite,
+        ".raftlog" => FileQueue::Append,
+        ".rewrite" => FileQueue::Rewrite,
         _ => return None,
     };
     Some((queue, number.parse().ok()?))
 }
 
 /// The name of a log file.
-pub(super) fn file_name(queue: Queue, number: u64) -> String {
+pub(super) fn file_name(queue: FileQueue, number: u64) -> String {
     match queue {
-        Queue::Append => format!("{number:016}.raftlog"),
-        Queue::Rewrite => format!("{number:016}.rewrite"),
+        FileQueue::Append => format!("{number:016}.raftlog"),
+        FileQueue::Rewrite => format!("{number:016}.rewrite"),
     }
 }
 
@@ -62,8 +62,8 @@ impl Listing {
         for entry in entries.into_iter().flatten() {
             let entry = entry.map_err(|error| StorageError::io(log, "list", error))?;
             match parse_name(&entry.path()) {
-                Some((Queue::Append, number)) => listing.append.insert(number),
-                Some((Queue::Rewrite, number)) => listing.rewrite.insert(number),
+                Some((FileQueue::Append, number)) => listing.append.insert(number),
+                Some((FileQueue::Rewrite, number)) => listing.rewrite.insert(number),
                 None => false,
             };
         }
@@ -71,10 +71,10 @@ impl Listing {
     }
 
     /// The files of one queue.
-    pub fn of(&self, queue: Queue) -> &BTreeSet<u64> {
+    pub fn of(&self, queue: FileQueue) -> &BTreeSet<u64> {
         match queue {
-            Queue::Append => &self.append,
-            Queue::Rewrite => &self.rewrite,
+            FileQueue::Append => &self.append,
+            FileQueue::Rewrite => &self.rewrite,
         }
     }
 
@@ -85,7 +85,7 @@ impl Listing {
 
     /// Checks that no file from `first` to the newest is missing. raft-engine silently drops all files before a missing
     /// one.
-    pub fn check_complete(&self, log: &Path, queue: Queue, first: u64) -> Result<(), StorageError> {
+    pub fn check_complete(&self, log: &Path, queue: FileQueue, first: u64) -> Result<(), StorageError> {
         let files = self.of(queue);
         let Some(&last) = files.last() else { return Ok(()) };
         match (first..=last).find(|number| !files.contains(number)) {
@@ -98,7 +98,7 @@ impl Listing {
 
     /// Checks the header of each file. It has no checksum, and a flipped bit in its alignment makes raft-engine
     /// allocate memory until the process aborts.
-    pub fn check_headers(&self, log: &Path, queue: Queue) -> Result<(), StorageError> {
+    pub fn check_headers(&self, log: &Path, queue: FileQueue) -> Result<(), StorageError> {
         let files = self.of(queue);
         for number in files {
             let path = log.join(file_name(queue, *number));
@@ -216,9 +216,9 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The exclusive lock of a data directory, held until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Lock(File);
+pub(crate) struct DataDirLock(File);
 
-impl Drop for Lock {
+impl Drop for DataDirLock {
     fn drop(&mut self) {
         // Closing the file would not unlock it while forked children have copies of the descriptor.
         let _ = FileExt::unlock(&self.0);
@@ -226,7 +226,7 @@ impl Drop for Lock {
 }
 
 /// Locks a data directory.
-pub(crate) fn lock(dir: &Path) -> Result<Lock, StorageError> {
+pub(crate) fn lock(dir: &Path) -> Result<DataDirLock, StorageError> {
     let path = dir.join("LOCK");
     let file = OpenOptions::new()
         .write(true)
@@ -237,7 +237,7 @@ pub(crate) fn lock(dir: &Path) -> Result<Lock, StorageError> {
     let mut attempt = 1;
     loop {
         match FileExt::try_lock_exclusive(&file) {
-            Ok(()) => return Ok(Lock(file)),
+            Ok(()) => return Ok(DataDirLock(file)),
             Err(error) if is_contention(&error) && attempt < LOCK_ATTEMPTS => {
                 attempt += 1;
                 std::thread::sleep(LOCK_PAUSE);

@@ -5,14 +5,14 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 #[derive(Default)]
-pub(super) struct Faults {
+pub(super) struct DiskFaults {
     /// Bytes until the disk is full.
     pub bytes_left: Option<u64>,
     /// Successful syncs until all fail.
     pub syncs_left: Option<u64>,
 }
 
-impl Faults {
+impl DiskFaults {
     /// Fails in place of a write for which there is no space, after as much of it as fits.
     pub fn write(&mut self, file: &File, at: u64, bytes: &[u8]) -> io::Result<()> {
         if let Some(left) = &mut self.bytes_left {

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
-use super::directory::{file_name, parse_name, Queue};
+use super::directory::{file_name, parse_name, FileQueue};
 use super::guard::{Guard, GuardFile};
 use super::reserve::{is_full, Reserve};
 use crate::storage::StorageError;
@@ -35,7 +35,7 @@ const PREALLOCATES: bool = !cfg!(target_vendor = "apple");
 
 thread_local! {
     /// The file from which this thread has read last.
-    static LAST_READ: Cell<Option<(Queue, u64)>> = const { Cell::new(None) };
+    static LAST_READ: Cell<Option<(FileQueue, u64)>> = const { Cell::new(None) };
 }
 
 /// The name of the file from which this thread has read last. raft-engine's errors do not name the damaged file.
@@ -56,26 +56,26 @@ enum Phase {
 
 /// The files of one log.
 #[derive(Clone)]
-pub(super) struct LogFiles(Arc<Shared>);
+pub(super) struct LogFiles(Arc<FilesState>);
 
-struct Shared {
+struct FilesState {
     phase: Mutex<Phase>,
     failure: Mutex<Option<StorageError>>,
     access: Access,
     /// Sequence number of the last synced batch, for the next update of the guard.
     synced: AtomicU64,
     /// Bytes of each file, without the space that is allocated in advance.
-    written: Mutex<BTreeMap<(Queue, u64), u64>>,
+    written: Mutex<BTreeMap<(FileQueue, u64), u64>>,
     /// Open files with deferred changes.
     deferred: Mutex<Vec<Arc<Inner>>>,
     /// The last synced file of the rewrite queue, and how many of its bytes are durable.
     rewrite_synced: Mutex<(u64, u64)>,
     /// Files with a torn batch: where it begins, and whether the truncation is already among the deferred changes.
-    torn: Mutex<BTreeMap<(Queue, u64), (u64, bool)>>,
+    torn: Mutex<BTreeMap<(FileQueue, u64), (u64, bool)>>,
     /// Disk space to use when the disk is full.
     reserve: Option<Reserve>,
     #[cfg(test)]
-    faults: Mutex<super::faults::Faults>,
+    faults: Mutex<super::faults::DiskFaults>,
     #[cfg(feature = "mutants")]
     power: super::power::Power,
 }
@@ -92,7 +92,7 @@ enum Access {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cut {
     pub path: PathBuf,
-    pub queue: Queue,
+    pub queue: FileQueue,
     pub number: u64,
     pub bytes: u64,
 }
@@ -103,8 +103,8 @@ pub(super) struct LogFile(Arc<Inner>);
 struct Inner {
     file: File,
     path: PathBuf,
-    name: Option<(Queue, u64)>,
-    shared: Arc<Shared>,
+    name: Option<(FileQueue, u64)>,
+    shared: Arc<FilesState>,
     /// The size that raft-engine sees.
     size: AtomicU64,
     deferred: Mutex<Vec<Deferred>>,
@@ -136,7 +136,7 @@ impl LogFiles {
     }
 
     fn with(access: Access, known: Guard, reserve: Option<Reserve>) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(FilesState {
             phase: Mutex::new(Phase::Opening),
             failure: Mutex::new(None),
             synced: AtomicU64::new(known.sequence),
@@ -154,7 +154,7 @@ impl LogFiles {
     }
 
     /// Makes raft-engine see a file as if it ended after `bytes`.
-    pub fn cut_before_opening(&self, queue: Queue, number: u64, bytes: u64) {
+    pub fn cut_before_opening(&self, queue: FileQueue, number: u64, bytes: u64) {
         self.0.torn.lock().insert((queue, number), (bytes, false));
     }
 
@@ -174,7 +174,7 @@ impl LogFiles {
     }
 
     /// The bytes of a file that raft-engine has recovered or written.
-    pub fn written(&self, queue: Queue, number: u64) -> u64 {
+    pub fn written(&self, queue: FileQueue, number: u64) -> u64 {
         self.0.written.lock().get(&(queue, number)).copied().unwrap_or(0)
     }
 
@@ -184,7 +184,7 @@ impl LogFiles {
     }
 
     /// Bytes in the files of a queue.
-    pub fn bytes_of(&self, queue: Queue) -> u64 {
+    pub fn bytes_of(&self, queue: FileQueue) -> u64 {
         self.0.written.lock().range((queue, 0)..=(queue, u64::MAX)).map(|(_, bytes)| bytes).sum()
     }
 
@@ -194,7 +194,7 @@ impl LogFiles {
     }
 
     /// First and last file of a queue.
-    pub fn span(&self, queue: Queue) -> Option<(u64, u64)> {
+    pub fn span(&self, queue: FileQueue) -> Option<(u64, u64)> {
         let written = self.0.written.lock();
         let mut files = written.range((queue, 0)..=(queue, u64::MAX)).map(|((_, number), _)| *number);
         let first = files.next()?;
@@ -260,7 +260,7 @@ impl LogFiles {
 
     /// Sets the disk errors of a test.
     #[cfg(test)]
-    pub fn set_faults(&self, faults: super::faults::Faults) {
+    pub fn set_faults(&self, faults: super::faults::DiskFaults) {
         *self.0.faults.lock() = faults;
     }
 
@@ -283,7 +283,7 @@ impl LogFiles {
     }
 }
 
-impl Shared {
+impl FilesState {
     fn phase(&self) -> Phase {
         *self.phase.lock()
     }
@@ -440,7 +440,7 @@ impl Inner {
             self.shared.power.synced(&self.path);
         }
         if synced.is_ok() {
-            if let Some(((Queue::Rewrite, number), bytes)) = written {
+            if let Some(((FileQueue::Rewrite, number), bytes)) = written {
                 *self.shared.rewrite_synced.lock() = (number, bytes);
             }
         }
@@ -490,8 +490,8 @@ impl FileSystem for LogFiles {
             }
             let next = number.saturating_add(1);
             let updated = self.0.update_guard(|guard| match queue {
-                Queue::Append => guard.append_first = guard.append_first.max(next),
-                Queue::Rewrite => guard.rewrite_first = guard.rewrite_first.max(next),
+                FileQueue::Append => guard.append_first = guard.append_first.max(next),
+                FileQueue::Rewrite => guard.rewrite_first = guard.rewrite_first.max(next),
             });
             if let Err(error) = updated {
                 let message = error.to_string();

@@ -81,11 +81,11 @@ impl GuardFile {
                 Err(error) => return Err(StorageError::io(path, "read", error)),
             }
             match decode(&bytes) {
-                Slot::Valid(generation, guard) if best.is_none_or(|(newest, _)| newest < generation) => {
+                GuardSlot::Valid(generation, guard) if best.is_none_or(|(newest, _)| newest < generation) => {
                     best = Some((generation, guard));
                 }
-                Slot::Valid(..) | Slot::Torn => {}
-                Slot::Newer(found) => return Err(StorageError::newer(path, found, VERSION)),
+                GuardSlot::Valid(..) | GuardSlot::Torn => {}
+                GuardSlot::Newer(found) => return Err(StorageError::newer(path, found, VERSION)),
             }
         }
         let (generation, guard) = best.ok_or_else(|| {
@@ -130,7 +130,7 @@ impl GuardFile {
     }
 }
 
-pub(super) enum Slot {
+pub(super) enum GuardSlot {
     Valid(u64, Guard),
     Torn,
     Newer(u32),
@@ -150,16 +150,16 @@ fn encode(generation: u64, guard: &Guard) -> [u8; SLOT_LEN] {
     bytes
 }
 
-pub(super) fn decode(bytes: &[u8; SLOT_LEN]) -> Slot {
+pub(super) fn decode(bytes: &[u8; SLOT_LEN]) -> GuardSlot {
     let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
     let number = |at: usize| u64::from(word(at)) | u64::from(word(at + 4)) << 32;
     if &bytes[..8] != MAGIC || word(60) != crc32fast::hash(&bytes[..60]) {
-        return Slot::Torn;
+        return GuardSlot::Torn;
     }
     if word(8) != VERSION {
-        return Slot::Newer(word(8));
+        return GuardSlot::Newer(word(8));
     }
-    Slot::Valid(
+    GuardSlot::Valid(
         number(12),
         Guard {
             sequence: number(20),

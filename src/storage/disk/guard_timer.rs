@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::files::LogFiles;
-use super::Options;
+use super::LogOptions;
 use crate::storage::StorageError;
 
 /// The last update of the guard.
@@ -14,7 +14,7 @@ pub(super) struct GuardTimer {
 
 impl GuardTimer {
     /// Updates the guard if that is due. If not, returns the time until then.
-    pub fn update_if_due(&mut self, files: &LogFiles, options: &Options) -> Result<Option<Duration>, StorageError> {
+    pub fn update_if_due(&mut self, files: &LogFiles, options: &LogOptions) -> Result<Option<Duration>, StorageError> {
         if !files.guard_is_behind() {
             return Ok(None);
         }

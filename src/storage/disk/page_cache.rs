@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use super::directory::{file_name, Listing, Queue};
+use super::directory::{file_name, FileQueue, Listing};
 use crate::storage::StorageError;
 
 #[cfg(test)]
@@ -20,7 +20,7 @@ thread_local! {
 /// the next one.
 pub(super) fn unsynced_files(dir: &Path, listing: &Listing) -> Vec<PathBuf> {
     let newest = |queue| listing.of(queue).last().map(|number| dir.join("log").join(file_name(queue, *number)));
-    let newest = [Queue::Append, Queue::Rewrite].into_iter().filter_map(newest);
+    let newest = [FileQueue::Append, FileQueue::Rewrite].into_iter().filter_map(newest);
     newest.chain([dir.join("guard")].into_iter().filter(|guard| guard.exists())).collect()
 }
 

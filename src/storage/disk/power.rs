@@ -14,10 +14,10 @@ const SECTOR_BYTES: u64 = 512;
 
 /// The simulated power supply of a log's disk. Clones share their state.
 #[derive(Clone, Default)]
-pub struct Power(Arc<State>);
+pub struct Power(Arc<PowerState>);
 
 #[derive(Default)]
-struct State {
+struct PowerState {
     unsynced: Mutex<Vec<Write>>,
     /// Syncs until the power fails.
     syncs_left: Mutex<Option<usize>>,

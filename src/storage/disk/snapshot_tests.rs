@@ -123,11 +123,14 @@ fn d1_what_an_installation_removed_never_comes_back() {
             // Few entries, so that a purge rewrites them.
             let write = GroupWrite { hard_state: hard_state(begin), ..entries(1, begin..begin + 25, install, 40) };
             writer.write(batch([write])).unwrap();
-            let first = writer.store.files.span(Queue::Append).unwrap().0;
+            let first = writer.store.files.span(FileQueue::Append).unwrap().0;
             churn(&mut writer, 20);
-            assert!(writer.store.files.span(Queue::Append).unwrap().0 > first, "nothing was purged");
-            let rewritten = writer.store.files.span(Queue::Rewrite).map(|(_, last)| last);
-            assert!(writer.store.files.written(Queue::Rewrite, rewritten.unwrap()) > 1_000, "nothing was written anew");
+            assert!(writer.store.files.span(FileQueue::Append).unwrap().0 > first, "nothing was purged");
+            let rewritten = writer.store.files.span(FileQueue::Rewrite).map(|(_, last)| last);
+            assert!(
+                writer.store.files.written(FileQueue::Rewrite, rewritten.unwrap()) > 1_000,
+                "nothing was written anew"
+            );
 
             // In the middle of the log, with another term.
             let at = (begin + 12, install + 1);

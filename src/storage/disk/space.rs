@@ -1,6 +1,6 @@
 //! Checks whether the disk has little free space, and whether compacting and purging the log helps.
 
-use super::directory::Queue;
+use super::directory::FileQueue;
 use super::files::LogFiles;
 
 /// How many more snapshots are requested for one shortage, if the first one did not suffice. The log of a group that cannot
@@ -31,7 +31,7 @@ impl Space {
         if !std::mem::take(&mut self.must_check) && !was_needed {
             return;
         }
-        let (first, last) = files.span(Queue::Append).unwrap_or_default();
+        let (first, last) = files.span(FileQueue::Append).unwrap_or_default();
         // A log with only one file needs no reserve yet. On a disk that was just full, a purge comes first.
         if last > 1 && !was_needed {
             reserve.hold();

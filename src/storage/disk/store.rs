@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use raft_engine::{Engine, LogBatch};
 
 use super::block_cache;
-use super::directory::Lock;
+use super::directory::DataDirLock;
 use super::files::LogFiles;
 use crate::ids::GroupId;
 use crate::storage::StorageError;
@@ -20,7 +20,7 @@ pub(super) struct Store {
     engine: Option<Engine<LogFiles>>,
     /// The lock of the data directory, which the snapshot store shares: the directory stays locked until both are dropped.
     /// `None` if the log is opened read-only.
-    pub lock: Option<Arc<Lock>>,
+    pub lock: Option<Arc<DataDirLock>>,
     log_id: u64,
     pub files: LogFiles,
     /// The directory of the log files.
@@ -30,7 +30,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub fn new(engine: Engine<LogFiles>, lock: Option<Arc<Lock>>, files: LogFiles, log: &Path) -> Self {
+    pub fn new(engine: Engine<LogFiles>, lock: Option<Arc<DataDirLock>>, files: LogFiles, log: &Path) -> Self {
         Self {
             engine: Some(engine),
             lock,

@@ -9,14 +9,14 @@ use proptest::prelude::*;
 use raft::eraftpb::{Entry, HardState};
 
 use super::directory::file_name;
-use super::faults::Faults;
+use super::faults::DiskFaults;
 use super::stored::{Entries, StoredEntry};
 use super::*;
 use crate::storage::conformance::{self, batch, entries, truncated};
 use crate::storage::{memory, GroupWrite, LogReader, LogWriter, WriteBatch};
 use raft_engine::LogBatch;
 
-pub(super) const SMALL: Options = Options {
+pub(super) const SMALL: LogOptions = LogOptions {
     file_bytes: 64 << 10,
     purge_threshold_bytes: 256 << 10,
     reserve_bytes: 0,
@@ -61,7 +61,7 @@ pub(super) fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 pub(super) fn newest(dir: &Path) -> PathBuf {
     let listing = Listing::read(&dir.join("log")).unwrap();
-    dir.join("log").join(file_name(Queue::Append, *listing.append.last().unwrap()))
+    dir.join("log").join(file_name(FileQueue::Append, *listing.append.last().unwrap()))
 }
 
 fn last_of(found: &Recovered, group: GroupId) -> u64 {
@@ -180,12 +180,12 @@ fn defect_1_a_failed_fsync_stops_the_log_for_good() {
         let dir = tempfile::tempdir().unwrap();
         let (mut writer, reader, _) = opened(dir.path());
         write_small(&mut writer, 1..5);
-        writer.store.files.set_faults(Faults { syncs_left: Some(good), ..Default::default() });
+        writer.store.files.set_faults(DiskFaults { syncs_left: Some(good), ..Default::default() });
         write_small(&mut writer, 5..5 + good);
         let error = writer.write(batch([entries(1, 5 + good..6 + good, 1, 40)])).unwrap_err();
         assert!(matches!(&error, StorageError::Io { operation: "sync", .. }), "{error}");
         // The disk works again, but the log must not continue.
-        writer.store.files.set_faults(Faults::default());
+        writer.store.files.set_faults(DiskFaults::default());
         let before = contents(dir.path());
         for _ in 0..3 {
             let error = writer.write(batch([entries(1, 5 + good..6 + good, 1, 40)])).unwrap_err();
@@ -205,10 +205,10 @@ fn defect_1_a_failed_fsync_stops_the_log_for_good() {
 #[test]
 fn a_full_disk_goes_on_with_what_was_held_back_until_files_can_go() {
     let dir = tempfile::tempdir().unwrap();
-    let options = Options { reserve_bytes: 1 << 20, ..SMALL };
+    let options = LogOptions { reserve_bytes: 1 << 20, ..SMALL };
     let (mut writer, _reader, _) = open_with(dir.path(), options).unwrap();
     let is_held = || dir.path().join("reserve").exists();
-    let files = |writer: &DiskWriter| writer.store.files.span(Queue::Append).unwrap();
+    let files = |writer: &DiskWriter| writer.store.files.span(FileQueue::Append).unwrap();
     writer.maintain().unwrap();
     assert!(!is_held(), "a short log has nothing to give");
     let mut last = 0;
@@ -219,7 +219,7 @@ fn a_full_disk_goes_on_with_what_was_held_back_until_files_can_go() {
     }
     assert!(is_held() && writer.figures().shortages == 0);
 
-    writer.store.files.set_faults(Faults { bytes_left: Some(0), ..Default::default() });
+    writer.store.files.set_faults(DiskFaults { bytes_left: Some(0), ..Default::default() });
     writer.write(batch([entries(1, last + 1..last + 2, 1, 700)])).unwrap();
     writer.maintain().unwrap();
     assert!(!is_held() && writer.figures().shortages == 1, "{:?}", writer.figures());
@@ -241,9 +241,9 @@ fn defect_1_a_failed_disk_makes_nothing_panic() {
         others(info);
     }));
     for faults in [
-        Faults { syncs_left: Some(0), ..Default::default() },
-        Faults { bytes_left: Some(0), ..Default::default() },
-        Faults { bytes_left: Some(64 << 10), ..Default::default() },
+        DiskFaults { syncs_left: Some(0), ..Default::default() },
+        DiskFaults { bytes_left: Some(0), ..Default::default() },
+        DiskFaults { bytes_left: Some(64 << 10), ..Default::default() },
     ] {
         let dir = tempfile::tempdir().unwrap();
         let (mut writer, reader, _) = opened(dir.path());
@@ -260,7 +260,7 @@ fn a_sync_that_fails_while_closing_does_not_abort() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, reader, _) = opened(dir.path());
     write_small(&mut writer, 1..5);
-    writer.store.files.set_faults(Faults { syncs_left: Some(0), ..Default::default() });
+    writer.store.files.set_faults(DiskFaults { syncs_left: Some(0), ..Default::default() });
     drop((writer, reader));
 }
 
@@ -270,7 +270,7 @@ fn defect_2_a_full_disk_at_any_fill_level_leaves_a_log_that_opens() {
     for level in (0..140_000).step_by(4_999) {
         let dir = tempfile::tempdir().unwrap();
         let (mut writer, reader, _) = opened(dir.path());
-        writer.store.files.set_faults(Faults { bytes_left: Some(level), ..Default::default() });
+        writer.store.files.set_faults(DiskFaults { bytes_left: Some(level), ..Default::default() });
         let mut next = 1;
         let (error, files) = loop {
             let files = Listing::read(&dir.path().join("log")).unwrap().append.len();
@@ -280,7 +280,7 @@ fn defect_2_a_full_disk_at_any_fill_level_leaves_a_log_that_opens() {
             }
         };
         assert!(matches!(error, StorageError::DiskFull { .. }), "{level}: {error}");
-        writer.store.files.set_faults(Faults::default());
+        writer.store.files.set_faults(DiskFaults::default());
         for _ in 0..40 {
             assert!(writer.write(batch([entries(1, next..next + 3, 1, 700)])).is_err());
         }
@@ -442,18 +442,18 @@ fn a_newest_file_without_its_header_is_used_and_found_again() {
         let (mut writer, reader, _) = opened(dir.path());
         write_small(&mut writer, 1..6);
         drop((writer, reader));
-        fs::write(dir.path().join("log").join(file_name(Queue::Append, 2)), left).unwrap();
+        fs::write(dir.path().join("log").join(file_name(FileQueue::Append, 2)), left).unwrap();
         for last in 6..10 {
             let (mut writer, reader, found) = opened(dir.path());
             assert_eq!(last_of(&found, 1), last - 1);
             assert_eq!(reader.entries(1, 1, last, u64::MAX).unwrap().len() as u64, last - 1);
             write_small(&mut writer, last..last + 1);
-            assert_eq!(newest(dir.path()), dir.path().join("log").join(file_name(Queue::Append, 2)));
+            assert_eq!(newest(dir.path()), dir.path().join("log").join(file_name(FileQueue::Append, 2)));
         }
         // The end of such a file is searched like that of any other.
         let (mut writer, _reader, _) = opened(dir.path());
         write_guard(&mut writer);
-        let begin = writer.store.files.written(Queue::Append, 2) as usize;
+        let begin = writer.store.files.written(FileQueue::Append, 2) as usize;
         writer.write(batch([entries(1, 10..13, 1, 4000)])).unwrap();
         let copy = crashed(dir.path());
         let mut bytes = fs::read(newest(copy.path())).unwrap();
@@ -471,7 +471,7 @@ fn an_entry_that_cannot_be_read_is_named_with_its_file() {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 1, 1, 1000)]) }).unwrap();
     }
     drop((writer, reader));
-    let path = dir.path().join("log").join(file_name(Queue::Append, 2));
+    let path = dir.path().join("log").join(file_name(FileQueue::Append, 2));
     let mut bytes = fs::read(&path).unwrap();
     // In the middle of the first batch of this file.
     bytes[500] ^= 1;
@@ -524,7 +524,7 @@ fn the_guard_demands_only_what_was_synced() {
     assert_eq!(guard.sequence, 6);
     // Power loss takes the batch that was not synced.
     let path = newest(copy.path());
-    let rewrite = fs::metadata(copy.path().join("log").join(file_name(Queue::Rewrite, 1))).unwrap().len();
+    let rewrite = fs::metadata(copy.path().join("log").join(file_name(FileQueue::Rewrite, 1))).unwrap().len();
     let bytes = fs::read(&path).unwrap();
     fs::write(&path, &bytes[..(synced - rewrite) as usize]).unwrap();
     assert_eq!(last_of(&opened(copy.path()).2, 1), 4);
@@ -533,7 +533,7 @@ fn the_guard_demands_only_what_was_synced() {
 #[test]
 fn the_guard_is_written_once_a_period() {
     let dir = tempfile::tempdir().unwrap();
-    let options = Options { guard_period: Duration::from_secs(3600), ..SMALL };
+    let options = LogOptions { guard_period: Duration::from_secs(3600), ..SMALL };
     let (mut writer, _reader, _) = open_with(dir.path(), options).unwrap();
     assert_eq!(writer.maintain().unwrap(), None);
     write_small(&mut writer, 1..3);
@@ -557,7 +557,7 @@ fn defect_4_a_file_missing_anywhere_is_refused() {
     assert!(files.len() >= 5, "{files:?}");
     for number in files {
         let copy = crashed(dir.path());
-        fs::remove_file(copy.path().join("log").join(file_name(Queue::Append, number))).unwrap();
+        fs::remove_file(copy.path().join("log").join(file_name(FileQueue::Append, number))).unwrap();
         for _ in 0..2 {
             let error = error_of(copy.path());
             assert!(matches!(error, StorageError::Damaged { .. } | StorageError::LostTail { .. }), "{number}: {error}");
@@ -585,7 +585,7 @@ fn defect_4_the_bounds_notice_missing_entries_by_themselves() {
     let mut guard = GuardFile::open(&dir.path().join("guard")).unwrap().unwrap();
     guard.update(|guard| guard.append_first = 2).unwrap();
     opened(dir.path());
-    fs::remove_file(dir.path().join("log").join(file_name(Queue::Append, 1))).unwrap();
+    fs::remove_file(dir.path().join("log").join(file_name(FileQueue::Append, 1))).unwrap();
     let error = error_of(dir.path());
     assert!(error.to_string().contains("group 1 has entries 1 to 399"), "{error}");
 }
@@ -607,7 +607,7 @@ fn defect_4_a_vote_in_a_file_before_the_missing_one_is_not_forgotten() {
     writer.write(batch([truncated(1, 199, 1)])).unwrap();
     drop((writer, reader));
     assert_eq!(opened(dir.path()).2.groups[&1].hard_state.vote, 3);
-    fs::remove_file(dir.path().join("log").join(file_name(Queue::Append, 2))).unwrap();
+    fs::remove_file(dir.path().join("log").join(file_name(FileQueue::Append, 2))).unwrap();
     assert!(matches!(error_of(dir.path()), StorageError::Damaged { .. }));
 }
 
@@ -620,7 +620,7 @@ fn defect_4_a_closed_file_that_lost_its_last_batch_is_refused() {
         writer.write(WriteBatch { sync: false, ..batch([entries(group, 1..2, 1, 1000)]) }).unwrap();
     }
     drop((writer, reader));
-    let path = dir.path().join("log").join(file_name(Queue::Append, 1));
+    let path = dir.path().join("log").join(file_name(FileQueue::Append, 1));
     let mut bytes = fs::read(&path).unwrap();
     let at = bytes.len() - 600;
     bytes[at] ^= 1;
@@ -670,7 +670,7 @@ fn a_start_reads_from_the_disk_what_may_not_have_been_synced() {
 
 #[test]
 fn defect_7_a_log_that_is_compacted_stays_small() {
-    assert!(Options::default().purge_threshold_bytes <= 256 << 20);
+    assert!(LogOptions::default().purge_threshold_bytes <= 256 << 20);
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, reader, _) = opened(dir.path());
     let node_records = vec![(b"identity".to_vec(), b"abc".to_vec())];
@@ -788,9 +788,9 @@ fn a_log_that_is_not_compacted_is_never_rewritten() {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 10, 1, 400)]) }).unwrap();
         writer.maintain().unwrap();
     }
-    let (_, last) = writer.store.files.span(Queue::Rewrite).unwrap();
+    let (_, last) = writer.store.files.span(FileQueue::Rewrite).unwrap();
     assert_eq!(last, 1);
-    assert!(writer.store.files.written(Queue::Rewrite, 1) < EMPTY_REWRITE_BYTES);
+    assert!(writer.store.files.written(FileQueue::Rewrite, 1) < EMPTY_REWRITE_BYTES);
     assert!(writer.figures().bytes > 1_200_000);
     assert_eq!(reader.entries(1, 1, 3_001, u64::MAX).unwrap().len(), 3_000);
 }
@@ -806,12 +806,12 @@ fn a_rewrite_queue_that_lost_its_end_is_refused() {
         writer.maintain().unwrap();
     }
     drop((writer, reader));
-    let path = dir.path().join("log").join(file_name(Queue::Rewrite, 1));
+    let path = dir.path().join("log").join(file_name(FileQueue::Rewrite, 1));
     let whole = fs::read(&path).unwrap();
     assert!(whole.len() > 800, "{} bytes", whole.len());
     for length in [0, 40, 100, whole.len() / 2, whole.len() - 1] {
         let copy = crashed(dir.path());
-        let path = copy.path().join("log").join(file_name(Queue::Rewrite, 1));
+        let path = copy.path().join("log").join(file_name(FileQueue::Rewrite, 1));
         fs::write(path, &whole[..length]).unwrap();
         assert!(matches!(error_of(copy.path()), StorageError::Damaged { .. }), "{length}");
     }
@@ -994,7 +994,7 @@ proptest! {
 
     #[test]
     fn whatever_happens_the_disk_equals_its_memory_twin(steps in proptest::collection::vec(step(), 1..120)) {
-        let options = Options { file_bytes: 8 << 10, purge_threshold_bytes: 32 << 10, ..SMALL };
+        let options = LogOptions { file_bytes: 8 << 10, purge_threshold_bytes: 32 << 10, ..SMALL };
         let mut dir = tempfile::tempdir().unwrap();
         let mut twin = memory::open();
         let mut model: BTreeMap<GroupId, GroupState> = BTreeMap::new();
@@ -1041,7 +1041,7 @@ proptest! {
 #[ignore = "a measurement"]
 fn figures_of_reading_writing_and_opening() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = open_with(dir.path(), Options::default()).unwrap();
+    let (mut writer, reader, _) = open_with(dir.path(), LogOptions::default()).unwrap();
     let start = std::time::Instant::now();
     for first in (1..100_000).step_by(256) {
         writer.write(batch([entries(1, first..first + 256, 1, 64)])).unwrap();
@@ -1072,7 +1072,7 @@ fn figures_of_reading_writing_and_opening() {
     println!("{:?}", writer.figures());
     drop((writer, reader));
     let start = std::time::Instant::now();
-    let (_writer, _reader, found) = open_with(dir.path(), Options::default()).unwrap();
+    let (_writer, _reader, found) = open_with(dir.path(), LogOptions::default()).unwrap();
     println!("open a log of {} entries: {:?}", last_of(&found, 1), start.elapsed());
     let status = fs::read_to_string("/proc/self/status").unwrap();
     println!("{}", status.lines().find(|line| line.starts_with("VmRSS")).unwrap());

@@ -11,17 +11,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::directory::{self, file_name, Listing, Queue};
+use super::directory::{self, file_name, FileQueue, Listing};
 use super::files::LogFiles;
 use super::guard::{Guard, GuardFile};
 use super::reader::DiskReader;
 use super::store::Store;
-use super::{check_files, check_tail, cut_torn_batches, open_engine, page_cache, read_records, read_sequence, Options};
+use super::{
+    check_files, check_tail, cut_torn_batches, open_engine, page_cache, read_records, read_sequence, LogOptions,
+};
 use crate::ids::GroupId;
 use crate::storage::{GroupState, LogReader, StorageError};
 
 /// The content of a data directory at one moment.
-pub struct View {
+pub struct DirectoryView {
     /// Whether a node has it open.
     pub is_locked: bool,
     /// Its format version; `None` if it has none yet, or it cannot be read.
@@ -83,13 +85,13 @@ impl Fingerprint {
     }
 }
 
-/// Reads a data directory. A running node may have it open: then the view is valid only if [`View::still_holds`]
+/// Reads a data directory. A running node may have it open: then the view is valid only if [`DirectoryView::still_holds`]
 /// returns true after the view was used, and shows a recent moment. Otherwise files were created or deleted meanwhile.
 ///
 /// # Errors
 ///
 /// [`StorageError::NotADataDirectory`]; [`StorageError::NewerFormat`]; [`StorageError::Io`] if a file cannot be read.
-pub fn view(dir: &Path) -> Result<View, StorageError> {
+pub fn view(dir: &Path) -> Result<DirectoryView, StorageError> {
     view_in(dir, None)
 }
 
@@ -99,15 +101,15 @@ pub fn view(dir: &Path) -> Result<View, StorageError> {
 /// # Errors
 ///
 /// As [`view`].
-pub fn view_before_start(dir: &Path) -> Result<View, StorageError> {
+pub fn view_before_start(dir: &Path) -> Result<DirectoryView, StorageError> {
     view_in(dir, Some(dir))
 }
 
-fn view_in(dir: &Path, also_temporary: Option<&Path>) -> Result<View, StorageError> {
+fn view_in(dir: &Path, also_temporary: Option<&Path>) -> Result<DirectoryView, StorageError> {
     check_is_data_directory(dir)?;
     let fingerprint = Fingerprint::read(dir)?;
     let is_locked = fingerprint.is_locked;
-    let mut view = View { is_locked, format: None, guard: None, log: None, damage: Vec::new(), fingerprint };
+    let mut view = DirectoryView { is_locked, format: None, guard: None, log: None, damage: Vec::new(), fingerprint };
     view.read(dir, also_temporary)?;
     Ok(view)
 }
@@ -127,7 +129,7 @@ fn check_is_data_directory(dir: &Path) -> Result<(), StorageError> {
     Err(not_one())
 }
 
-impl View {
+impl DirectoryView {
     /// Whether the view still shows one moment: no files were created or deleted since it was taken.
     ///
     /// # Errors
@@ -152,7 +154,7 @@ impl View {
             self.damage.push(StorageError::MissingGuard { path: dir.join("guard") });
         }
         let guard = guard.flatten();
-        let period = Options::default().guard_period;
+        let period = LogOptions::default().guard_period;
         self.guard = guard.map(|Guard { sequence, .. }| GuardView { sequence, period });
         if !has_format && !listing.is_empty() {
             self.damage.push(StorageError::damaged(dir.join("FORMAT"), "it is missing beside a log"));
@@ -202,7 +204,7 @@ impl View {
 /// Replaces a guard that cannot be read: it accepts the files that exist.
 fn permissive_guard(listing: &Listing) -> Guard {
     let first = |queue| listing.of(queue).first().copied().unwrap_or(1);
-    Guard { append_first: first(Queue::Append), rewrite_first: first(Queue::Rewrite), ..Guard::default() }
+    Guard { append_first: first(FileQueue::Append), rewrite_first: first(FileQueue::Rewrite), ..Guard::default() }
 }
 
 /// Opens the log read-only, as [`open_with`](super::open_with) does before it changes anything.
@@ -217,7 +219,7 @@ fn read_store(
     // The directory is needed until the engine has opened the files.
     let dir = TemporaryDir::new(&std::env::temp_dir(), listing);
     let dir = dir.or_else(|error| also_temporary.map_or(Err(error), |parent| TemporaryDir::new(parent, listing)))?;
-    let engine = open_engine(&dir.0, log, &files, Options::default())?;
+    let engine = open_engine(&dir.0, log, &files, LogOptions::default())?;
     Ok(Store::new(engine, None, files, log))
 }
 
@@ -240,8 +242,8 @@ impl TemporaryDir {
     }
 
     fn fill(&self, listing: &Listing) -> io::Result<()> {
-        let append = listing.append.iter().map(|number| file_name(Queue::Append, *number));
-        let rewrite = listing.rewrite.iter().map(|number| file_name(Queue::Rewrite, *number));
+        let append = listing.append.iter().map(|number| file_name(FileQueue::Append, *number));
+        let rewrite = listing.rewrite.iter().map(|number| file_name(FileQueue::Rewrite, *number));
         append.chain(rewrite).try_for_each(|name| File::create(self.0.join(name)).map(drop))
     }
 }

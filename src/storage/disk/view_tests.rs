@@ -29,7 +29,7 @@ fn all(dir: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
 }
 
 /// Reads the directory, and checks that nothing in it has changed.
-fn seen(dir: &Path) -> Result<View, StorageError> {
+fn seen(dir: &Path) -> Result<DirectoryView, StorageError> {
     let before = all(dir);
     let view = view(dir);
     assert!(before == all(dir), "{} was changed by looking at it", dir.display());
@@ -37,7 +37,7 @@ fn seen(dir: &Path) -> Result<View, StorageError> {
 }
 
 /// The view of an undamaged log. Checks that it equals the state that opening the log returns.
-fn seen_as_opened(dir: &Path) -> View {
+fn seen_as_opened(dir: &Path) -> DirectoryView {
     let seen = seen(dir).unwrap();
     assert!(seen.damage.is_empty(), "{:?}", seen.damage);
     let copy = crashed(dir);
@@ -64,7 +64,7 @@ fn purged(dir: &Path) -> (DiskWriter, DiskReader) {
         writer.write(batch([group])).unwrap();
         while writer.maintain().unwrap().is_some_and(|pause| pause.is_zero()) {}
     }
-    assert!(writer.store.files.span(Queue::Append).unwrap().0 > 1, "nothing was purged");
+    assert!(writer.store.files.span(FileQueue::Append).unwrap().0 > 1, "nothing was purged");
     (writer, reader)
 }
 
@@ -164,7 +164,7 @@ fn a_busy_log_is_never_taken_for_a_damaged_one() {
         writer.write(batch([group])).unwrap();
         while writer.maintain().unwrap().is_some_and(|pause| pause.is_zero()) {}
     }
-    assert!(writer.store.files.span(Queue::Append).unwrap().0 > 1, "nothing was purged");
+    assert!(writer.store.files.span(FileQueue::Append).unwrap().0 > 1, "nothing was purged");
     is_over.store(true, std::sync::atomic::Ordering::Release);
     assert!(looks.join().unwrap() > 0);
     drop((writer, reader));
@@ -199,7 +199,7 @@ fn damage_is_reported_as_by_the_node() {
     drop(purged(dir.path()));
     let first = |dir: &Path| {
         let listing = Listing::read(&dir.join("log")).unwrap();
-        dir.join("log").join(file_name(Queue::Append, *listing.append.first().unwrap()))
+        dir.join("log").join(file_name(FileQueue::Append, *listing.append.first().unwrap()))
     };
     assert_ne!(first(dir.path()), newest(dir.path()));
     let harms: [Harm; 10] = [
@@ -217,7 +217,7 @@ fn damage_is_reported_as_by_the_node() {
         }),
         ("a file that was closed", |dir| {
             let listing = Listing::read(&dir.join("log")).unwrap();
-            let path = dir.join("log").join(file_name(Queue::Append, *listing.append.first().unwrap()));
+            let path = dir.join("log").join(file_name(FileQueue::Append, *listing.append.first().unwrap()));
             fs::File::options().write(true).open(path).unwrap().set_len(20_000).unwrap();
         }),
     ];

@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 use raft_engine::{Command, Engine, LogBatch};
 
-use super::directory::{self, Queue};
+use super::directory::{self, FileQueue};
 use super::files::LogFiles;
 use super::guard_timer::GuardTimer;
 use super::purge::PurgePlan;
 use super::space::Space;
 use super::store::Store;
 use super::stored::{Entries, StoredEntry};
-use super::{block_cache, records, Options, Recovered, NODE_GROUP, SEQUENCE_GROUP};
+use super::{block_cache, records, LogOptions, Recovered, NODE_GROUP, SEQUENCE_GROUP};
 use crate::ids::{GroupId, FIRST_GROUP};
-use crate::storage::{check_group, Figures, GroupState, GroupWrite, LogWriter, StorageError, WriteBatch};
+use crate::storage::{check_group, GroupState, GroupWrite, LogFigures, LogWriter, StorageError, WriteBatch};
 
 /// Divisors: one [`DiskWriter::renew`] writes at most 1/64 of the purge threshold again, or 1/16 of the log if that is over
 /// twice the threshold.
@@ -33,13 +33,13 @@ pub(super) struct DiskWriter {
     sequence: u64,
     /// Sequence number of the last synced batch.
     synced: u64,
-    options: Options,
+    options: LogOptions,
     purge: PurgePlan,
     /// Groups too large for `renew`: the index before their first entry, and the limit in bytes.
     large: BTreeMap<GroupId, (u64, usize)>,
     guard_timer: GuardTimer,
     space: Space,
-    figures: Figures,
+    figures: LogFigures,
     /// The first error. The state of the files is unknown after it, so nothing more is written.
     stopped: Option<String>,
     abandoned: bool,
@@ -47,7 +47,7 @@ pub(super) struct DiskWriter {
 
 impl DiskWriter {
     /// A writer that continues a recovered log.
-    pub fn new(store: Arc<Store>, found: &Recovered, options: Options, purge: PurgePlan) -> Self {
+    pub fn new(store: Arc<Store>, found: &Recovered, options: LogOptions, purge: PurgePlan) -> Self {
         Self {
             store,
             groups: found.groups.clone(),
@@ -59,7 +59,7 @@ impl DiskWriter {
             large: BTreeMap::new(),
             guard_timer: GuardTimer { updated: Instant::now(), took: Duration::ZERO },
             space: Space { must_check: true, ..Space::default() },
-            figures: Figures { found_batch: found.sequence, ..Figures::default() },
+            figures: LogFigures { found_batch: found.sequence, ..LogFigures::default() },
             stopped: None,
             abandoned: false,
         }
@@ -162,7 +162,7 @@ impl DiskWriter {
         let sequence = records::number(SEQUENCE_GROUP, self.sequence);
         put(&mut log, SEQUENCE_GROUP, records::SEQUENCE.to_vec(), sequence)?;
         let files = &self.store.files;
-        let before = files.span(Queue::Append).map_or(0, |(_, last)| last);
+        let before = files.span(FileQueue::Append).map_or(0, |(_, last)| last);
         let start = Instant::now();
         self.store.write(&mut log, sync)?;
         if sync {
@@ -175,7 +175,7 @@ impl DiskWriter {
             self.figures.durable_batch = self.synced;
             files.set_synced(self.synced);
         }
-        let after = files.span(Queue::Append).map_or(0, |(_, last)| last);
+        let after = files.span(FileQueue::Append).map_or(0, |(_, last)| last);
         self.space.must_check |= before < after;
         self.purge.close(before..after, &self.groups);
         Ok(())
@@ -204,8 +204,8 @@ impl DiskWriter {
     }
 
     fn purge_if_due(&mut self) -> Result<(), StorageError> {
-        let Some((first, last)) = self.store.files.span(Queue::Append) else { return Ok(()) };
-        let bytes = self.store.files.bytes_of(Queue::Append);
+        let Some((first, last)) = self.store.files.span(FileQueue::Append) else { return Ok(()) };
+        let bytes = self.store.files.bytes_of(FileQueue::Append);
         match self.purge.obstacles((first, last), bytes, self.space.is_low, &self.groups) {
             None => return Ok(()),
             Some(obstacles) if !obstacles.is_empty() => return self.renew(&obstacles, bytes),
@@ -225,8 +225,8 @@ impl DiskWriter {
         }
         self.write_probes(batch)?;
         self.store.purge()?;
-        if let Some(span) = self.store.files.span(Queue::Append) {
-            self.purge.done(span, self.store.files.bytes_of(Queue::Append));
+        if let Some(span) = self.store.files.span(FileQueue::Append) {
+            self.purge.done(span, self.store.files.bytes_of(FileQueue::Append));
         }
         (self.space.must_check, self.space.needs_purge) = (true, false);
         Ok(())
@@ -274,7 +274,7 @@ impl DiskWriter {
             return Ok(());
         }
         self.commit(log, false)?;
-        let (_, file) = self.store.files.span(Queue::Append).unwrap_or_default();
+        let (_, file) = self.store.files.span(FileQueue::Append).unwrap_or_default();
         self.purge.renewed(&renewed, file);
         Ok(())
     }
@@ -326,9 +326,9 @@ impl LogWriter for DiskWriter {
         self.abandoned = true;
     }
 
-    fn figures(&self) -> Figures {
+    fn figures(&self) -> LogFigures {
         let Space { shortages, free_bytes, .. } = self.space;
-        Figures { bytes: self.store.files.bytes(), shortages, free_bytes, ..self.figures }
+        LogFigures { bytes: self.store.files.bytes(), shortages, free_bytes, ..self.figures }
     }
 }
 

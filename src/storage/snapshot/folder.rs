@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 
-use crate::storage::disk::{free_bytes, Lock};
+use crate::storage::disk::{free_bytes, DataDirLock};
 
 /// A directory.
 pub(crate) trait Folder: Send + Sync {
@@ -65,12 +65,12 @@ pub(crate) trait Blob: Send + Sync {
 /// A directory on disk. While this value exists, the data directory stays locked.
 pub(crate) struct DiskFolder {
     dir: PathBuf,
-    _lock: Option<Arc<Lock>>,
+    _lock: Option<Arc<DataDirLock>>,
 }
 
 impl DiskFolder {
     /// An existing directory, inside the data directory that `lock` protects.
-    pub fn new(dir: &Path, lock: Option<Arc<Lock>>) -> Self {
+    pub fn new(dir: &Path, lock: Option<Arc<DataDirLock>>) -> Self {
         Self { dir: dir.to_path_buf(), _lock: lock }
     }
 }
@@ -145,11 +145,11 @@ impl Blob for File {
 
 /// A directory in memory: its files by name.
 #[derive(Default)]
-pub(crate) struct MemoryFolder(Mutex<BTreeMap<String, Contents>>);
+pub(crate) struct MemoryFolder(Mutex<BTreeMap<String, FileContents>>);
 
 /// The bytes of a file, shared by all open handles.
 #[derive(Clone, Default)]
-struct Contents(Arc<RwLock<Vec<u8>>>);
+struct FileContents(Arc<RwLock<Vec<u8>>>);
 
 impl MemoryFolder {
     fn get(&self, name: &str) -> io::Result<Arc<dyn Blob>> {
@@ -170,7 +170,7 @@ impl Folder for MemoryFolder {
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn Blob>> {
-        let contents = Contents::default();
+        let contents = FileContents::default();
         self.0.lock().insert(name.to_owned(), contents.clone());
         Ok(Arc::new(contents))
     }
@@ -199,7 +199,7 @@ impl Folder for MemoryFolder {
     }
 }
 
-impl Blob for Contents {
+impl Blob for FileContents {
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.read().len() as u64)
     }

@@ -54,7 +54,7 @@ pub(super) const BACKUP_VERSION: u32 = 2;
 /// The kind of a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Kind {
+pub(super) enum PieceKind {
     /// The file's head. It is not a piece, but the parser returns it as one.
     Head = 0,
     /// Engine's state.
@@ -105,9 +105,9 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    pub fn add(&mut self, kind: Kind, is_continued: bool, bytes: usize) {
+    pub fn add(&mut self, kind: PieceKind, is_continued: bool, bytes: usize) {
         self.pieces = self.pieces.saturating_add(1);
-        if kind == Kind::Chunk {
+        if kind == PieceKind::Chunk {
             self.chunks = self.chunks.saturating_add(u64::from(!is_continued));
             self.bytes = self.bytes.saturating_add(bytes as u64);
         }
@@ -138,7 +138,7 @@ impl Encoder {
         let identity = Head { group, index, term, form, meta: Vec::new() };
         let mut encoder = Self { head: identity, offset: 0, whole: Hasher::new(), counts: Counts::default() };
         encoder.put(&encode_head(head), put)?;
-        encoder.pieces(Kind::Meta, &head.meta, true, put)?;
+        encoder.pieces(PieceKind::Meta, &head.meta, true, put)?;
         Ok(encoder)
     }
 
@@ -147,23 +147,23 @@ impl Encoder {
         match self.head.form {
             // The application ignores the boundaries between chunks, so no piece is empty or continues another.
             Form::Bytes => {
-                chunk.chunks(PIECE_BYTES_MAX).try_for_each(|part| self.pieces(Kind::Chunk, part, false, put))
+                chunk.chunks(PIECE_BYTES_MAX).try_for_each(|part| self.pieces(PieceKind::Chunk, part, false, put))
             }
-            Form::Chunks => self.pieces(Kind::Chunk, chunk, true, put),
+            Form::Chunks => self.pieces(PieceKind::Chunk, chunk, true, put),
         }
     }
 
     /// Encodes the end, and returns the snapshot's name.
     pub fn end<E>(mut self, put: &mut impl FnMut(&[u8]) -> Result<(), E>) -> Result<SnapshotName, E> {
         let counts = self.counts.encode();
-        self.pieces(Kind::End, &counts, false, put)?;
+        self.pieces(PieceKind::End, &counts, false, put)?;
         let Head { group, index, term, .. } = self.head;
         Ok(SnapshotName { group, index, term, bytes: self.offset, checksum: self.whole.finalize() })
     }
 
     fn pieces<E>(
         &mut self,
-        kind: Kind,
+        kind: PieceKind,
         bytes: &[u8],
         is_continued: bool,
         put: &mut impl FnMut(&[u8]) -> Result<(), E>,
@@ -214,7 +214,7 @@ pub(super) fn version_of(head: &[u8; HEAD_LEN]) -> u32 {
     word(head, 8)
 }
 
-fn encode_piece_head(offset: u64, kind: Kind, is_continued: bool, payload: &[u8]) -> [u8; PIECE_HEAD_LEN] {
+fn encode_piece_head(offset: u64, kind: PieceKind, is_continued: bool, payload: &[u8]) -> [u8; PIECE_HEAD_LEN] {
     let mut bytes = [0; PIECE_HEAD_LEN];
     bytes[0] = kind as u8;
     bytes[1] = u8::from(is_continued);
@@ -241,7 +241,7 @@ fn number(bytes: &[u8], at: usize) -> u64 {
 /// A checked piece.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Piece {
-    pub kind: Kind,
+    pub kind: PieceKind,
     /// The next piece continues the same state or chunk.
     pub is_continued: bool,
 }
@@ -301,7 +301,7 @@ impl Parser {
             Expected::Head => {
                 self.head = Some(self.check_head()?);
                 self.expected = Expected::Meta;
-                (Kind::Head, false)
+                (PieceKind::Head, false)
             }
             _ => self.check_piece()?,
         };
@@ -393,7 +393,7 @@ impl Parser {
         Ok(Head { group, index, term, form, meta: Vec::new() })
     }
 
-    fn check_piece(&mut self) -> Result<(Kind, bool), Damage> {
+    fn check_piece(&mut self) -> Result<(PieceKind, bool), Damage> {
         let wrong = |what: &'static str| Err(Damage::at(self.offset, what));
         let Some((front, payload)) = self.pending.split_at_checked(PIECE_HEAD_LEN) else {
             return wrong("a piece is too short");
@@ -414,7 +414,7 @@ impl Parser {
                     return wrong("a continuation is empty");
                 }
                 head.meta.extend_from_slice(payload);
-                (Kind::Meta, if is_continued { Expected::Meta } else { Expected::Chunk })
+                (PieceKind::Meta, if is_continued { Expected::Meta } else { Expected::Chunk })
             }
             (Expected::Meta, 1) => return wrong("the engine's state is longer than allowed"),
             (Expected::Chunk | Expected::RestOfChunk, 2) => {
@@ -423,9 +423,11 @@ impl Parser {
                 if is_empty_rest || is_invalid_cut {
                     return wrong("a chunk is divided into pieces in an invalid way");
                 }
-                (Kind::Chunk, if is_continued { Expected::RestOfChunk } else { Expected::Chunk })
+                (PieceKind::Chunk, if is_continued { Expected::RestOfChunk } else { Expected::Chunk })
             }
-            (Expected::Chunk, 3) if !is_continued && payload == self.counts.encode() => (Kind::End, Expected::Nothing),
+            (Expected::Chunk, 3) if !is_continued && payload == self.counts.encode() => {
+                (PieceKind::End, Expected::Nothing)
+            }
             (Expected::Chunk, 3) => return wrong("the numbers in its end do not match its pieces"),
             _ => return wrong("a piece has an unexpected kind"),
         };
@@ -438,5 +440,5 @@ impl Parser {
 /// Whether these bytes, at this offset, are an end piece. The numbers in it are not checked.
 pub(super) fn is_end(offset: u64, bytes: &[u8]) -> bool {
     let Some((front, payload)) = bytes.split_at_checked(PIECE_HEAD_LEN) else { return false };
-    bytes.len() == END_LEN && front == encode_piece_head(offset, Kind::End, false, payload)
+    bytes.len() == END_LEN && front == encode_piece_head(offset, PieceKind::End, false, payload)
 }

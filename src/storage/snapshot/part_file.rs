@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::file_name::FileName;
 use super::folder::Blob;
-use super::store::Shared;
+use super::store::StoreState;
 use super::SnapshotName;
 use crate::storage::disk::if_exists;
 use crate::storage::StorageError;
@@ -14,14 +14,14 @@ use crate::storage::StorageError;
 /// Exclusive access to a `.part` file. Until this is dropped, no other writer can open the file, and
 /// [`SnapshotStore::retain`](super::SnapshotStore::retain) does not remove it.
 pub(super) struct PartFile {
-    shared: Arc<Shared>,
+    shared: Arc<StoreState>,
     part: String,
     is_discarded: bool,
 }
 
 impl PartFile {
     /// Gets access to a file, or returns [`StorageError::SnapshotBusy`].
-    pub fn new(shared: &Arc<Shared>, part: &FileName) -> Result<Self, StorageError> {
+    pub fn new(shared: &Arc<StoreState>, part: &FileName) -> Result<Self, StorageError> {
         let part = part.to_string();
         if !shared.pinned.lock().writing.insert(part.clone()) {
             return Err(StorageError::SnapshotBusy { path: shared.folder.path(&part) });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::buffered_writer::BufferedWriter;
 use super::file_name::FileName;
 use super::folder::Blob;
-use super::format::{Kind, Parser};
+use super::format::{Parser, PieceKind};
 use super::part_file::PartFile;
 use super::piece_reader::{PieceReader, ReadError};
 use super::whole::{is_head_of, WholeFile};
@@ -64,7 +64,7 @@ impl Receiver {
             match self.parser.feed(&mut bytes) {
                 Ok(None) => return Ok(()),
                 Ok(Some(piece)) => {
-                    if matches!(piece.kind, Kind::Head | Kind::End) {
+                    if matches!(piece.kind, PieceKind::Head | PieceKind::End) {
                         check_name(&self.parser, &self.name).map_err(|what| self.mismatch(what))?;
                     }
                     if let Some(writer) = &mut self.writer {

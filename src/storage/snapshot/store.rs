@@ -18,10 +18,10 @@ use crate::ids::GroupId;
 use crate::storage::StorageError;
 
 /// The store. Open files, writers and receivers can outlive it.
-pub(crate) struct Store(Arc<Shared>);
+pub(crate) struct Store(Arc<StoreState>);
 
 /// Shared by the store, its writers and its receivers.
-pub(super) struct Shared {
+pub(super) struct StoreState {
     pub folder: Box<dyn Folder>,
     pub pinned: Mutex<PinnedFiles>,
 }
@@ -40,7 +40,7 @@ pub(super) struct PinnedFiles {
 impl Store {
     /// The store for this directory.
     pub fn new(folder: impl Folder + 'static) -> Self {
-        Self(Arc::new(Shared { folder: Box::new(folder), pinned: Mutex::default() }))
+        Self(Arc::new(StoreState { folder: Box::new(folder), pinned: Mutex::default() }))
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::folder::Blob;
-use super::format::{self, Kind, END_LEN};
+use super::format::{self, PieceKind, END_LEN};
 use super::piece_reader::PieceReader;
 use super::{Head, SnapshotFile, SnapshotName};
 use crate::storage::StorageError;
@@ -100,7 +100,7 @@ impl Chunks {
         let WholeFile { blob, path, name, .. } = self.file.as_ref();
         let mut chunk = Vec::new();
         while let Some(piece) = self.reader.next(blob.as_ref()).map_err(|error| error.of_file(path))? {
-            if piece.kind == Kind::Chunk {
+            if piece.kind == PieceKind::Chunk {
                 chunk.extend_from_slice(self.reader.parser.payload());
                 if !piece.is_continued {
                     return Ok(Some(chunk));

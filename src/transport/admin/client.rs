@@ -12,7 +12,7 @@ use rustls::{ClientConnection, StreamOwned};
 use socket2::SockRef;
 
 use crate::transport::admin::messages::{
-    decode_response, encode_request, Answer, Ask, Problem, ProblemKind, Request, RESPONSE_BYTES_MAX,
+    decode_response, encode_request, AdminAsk, AdminRequest, Answer, Problem, ProblemKind, RESPONSE_BYTES_MAX,
 };
 use crate::transport::common::sockets;
 use crate::transport::handshake::{
@@ -21,7 +21,9 @@ use crate::transport::handshake::{
 use crate::transport::tls::certificate::{check_node, name_of};
 use crate::transport::tls::secure::TlsHandshakeError;
 use crate::transport::tls::Files;
-use crate::transport::wire::{printable, Header, Kind, WireError, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
+use crate::transport::wire::{
+    printable, FrameKind, Header, WireError, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN,
+};
 
 /// The time after a request's timeout in which the node can still report the timeout.
 const GRACE: Duration = Duration::from_secs(1);
@@ -60,20 +62,20 @@ pub(super) fn mixed_up() -> CallError {
 
 /// One request to one node.
 #[derive(Clone, Debug)]
-pub struct Call {
+pub struct ToolCall {
     /// The node's address, `host:port`.
     pub address: String,
     /// The cluster's name. A node of another cluster refuses the tool.
     pub cluster: String,
     /// The request.
-    pub ask: Ask,
+    pub ask: AdminAsk,
     /// The timeout of the request.
     pub timeout: Duration,
     /// This tool's certificate files, if the node uses TLS.
     pub tls: Option<Files>,
 }
 
-impl Call {
+impl ToolCall {
     /// Sends the request and waits for the answer. Another thread can cancel the call with `is_given_up`: the call then
     /// ends soon, unless it is looking up a name or connecting.
     ///
@@ -86,7 +88,7 @@ impl Call {
     }
 
     /// Connects to the node and completes the handshake.
-    pub(super) fn connect<'a>(&'a self, is_given_up: &'a AtomicBool) -> Result<Session<'a>, CallError> {
+    pub(super) fn connect<'a>(&'a self, is_given_up: &'a AtomicBool) -> Result<ToolConnection<'a>, CallError> {
         let now = Instant::now();
         let dialled_by = now.checked_add(self.timeout).unwrap_or(now).min(now + HANDSHAKE);
         let unreachable = |problem: String| CallError::Unreachable(format!("{}: {problem}", self.address));
@@ -96,7 +98,7 @@ impl Call {
         let stream = self.secure(Line { stream, until: Rc::clone(&until), is_given_up })?;
         let mut line = Channel { stream, until };
         let version = self.handshake(&mut line).map_err(|problem| self.broken(problem))?;
-        Ok(Session { address: &self.address, line, version, asked: 0, early: VecDeque::new() })
+        Ok(ToolConnection { address: &self.address, line, version, asked: 0, early: VecDeque::new() })
     }
 
     /// If this tool has certificate files: encrypts the connection, and checks that the other side is a node.
@@ -134,7 +136,7 @@ impl Call {
     /// Runs the handshake. Returns the protocol version of the connection.
     fn handshake(&self, line: &mut Channel<'_>) -> Result<u8, LineError> {
         let offer = HandshakeOffer::new(Hello::of_no_node(&self.cluster, self.role()));
-        line.write_all(&encode_offer(Kind::Hello, &offer)?)?;
+        line.write_all(&encode_offer(FrameKind::Hello, &offer)?)?;
         let (header, body) = line.frame(HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX)?;
         let offer = decode_answer(header.kind, &body)?.map_err(LineError::Refused)?;
         let version = offer.common_version().map_err(LineError::Refused)?;
@@ -147,14 +149,14 @@ impl Call {
 
     fn role(&self) -> Role {
         match self.ask {
-            Ask::Join(_) => Role::Join,
+            AdminAsk::Join(_) => Role::Join,
             _ => Role::Admin,
         }
     }
 }
 
 /// A connection after its handshake.
-pub(super) struct Session<'a> {
+pub(super) struct ToolConnection<'a> {
     address: &'a str,
     line: Channel<'a>,
     version: u8,
@@ -166,9 +168,9 @@ pub(super) struct Session<'a> {
 /// The number of a request, and its answer.
 type Answered = (u64, Result<Answer, Problem>);
 
-impl Session<'_> {
+impl ToolConnection<'_> {
     /// Sends a request, and waits for its answer until the timeout.
-    pub fn ask(&mut self, ask: Ask, timeout: Duration) -> Result<Answer, CallError> {
+    pub fn ask(&mut self, ask: AdminAsk, timeout: Duration) -> Result<Answer, CallError> {
         let number = self.send(ask, timeout)?;
         loop {
             let (answered, answer) = self.read_answer(timeout)?;
@@ -180,10 +182,10 @@ impl Session<'_> {
     }
 
     /// Sends a request, and returns its number. The node reads only a few requests before it has answered the first.
-    pub fn send(&mut self, ask: Ask, timeout: Duration) -> Result<u64, CallError> {
+    pub fn send(&mut self, ask: AdminAsk, timeout: Duration) -> Result<u64, CallError> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
         self.asked += 1;
-        let request = Request { number: self.asked, timeout_ms, ask: Some(ask) };
+        let request = AdminRequest { number: self.asked, timeout_ms, ask: Some(ask) };
         let unsent = |error| CallError::Unreachable(format!("{}: {error}", self.address));
         let frame = encode_request(&request).map_err(unsent)?;
         self.wait_for(timeout);
@@ -204,8 +206,8 @@ impl Session<'_> {
         let frame = self.line.frame(self.version, RESPONSE_BYTES_MAX);
         let (header, body) = frame.map_err(|error| self.lost(&error))?;
         match header.kind {
-            Kind::AdminResponse => {}
-            Kind::Refuse => {
+            FrameKind::AdminResponse => {}
+            FrameKind::Refuse => {
                 let refusal = decode_refusal(&body).map_err(|error| self.lost(&error))?;
                 return Err(match refusal.code {
                     // A node that serves too many tools refuses this one before it reads a request.

@@ -8,10 +8,10 @@ use crate::transport::admin::messages::fitting;
 /// The sessions of clients, in the state that the answering node has applied. Clients that are connected to this node
 /// come first.
 #[derive(Clone, PartialEq, Message)]
-pub struct Clients {
+pub struct ClientList {
     /// As many sessions as fit into an answer.
     #[prost(message, repeated, tag = "1")]
-    pub clients: Vec<Client>,
+    pub clients: Vec<ListedClient>,
     /// Whether sessions were left out.
     #[prost(bool, tag = "2")]
     pub is_cut: bool,
@@ -19,7 +19,7 @@ pub struct Clients {
 
 /// The session of a client.
 #[derive(Clone, PartialEq, Message)]
-pub struct Client {
+pub struct ListedClient {
     /// The session's id.
     #[prost(fixed64, tag = "1")]
     pub session: NodeId,
@@ -45,9 +45,9 @@ pub struct ClientConnection {
     pub idle_ns: u64,
 }
 
-impl Clients {
+impl ClientList {
     /// A list with as many of `clients` as fit into an answer.
-    pub fn new(mut clients: Vec<Client>) -> Self {
+    pub fn new(mut clients: Vec<ListedClient>) -> Self {
         clients.sort_by_key(|client| (client.connection.is_none(), client.session));
         let count = clients.len();
         let clients = fitting(clients);
@@ -64,11 +64,11 @@ mod tests {
     fn more_clients_than_fit_into_a_frame_are_cut_off_and_a_nodes_own_are_first() {
         let connection =
             |address: &str| Some(ClientConnection { address: address.into(), connected_ns: 9, idle_ns: 5 });
-        let other = |session| Client { session, silent_ns: 1 << 40, connection: None };
-        let own = Client { connection: connection("[::1]:7400"), ..other(u64::MAX) };
-        let few = Clients::new(vec![other(1), own.clone()]);
+        let other = |session| ListedClient { session, silent_ns: 1 << 40, connection: None };
+        let own = ListedClient { connection: connection("[::1]:7400"), ..other(u64::MAX) };
+        let few = ClientList::new(vec![other(1), own.clone()]);
         assert_eq!((few.clients, few.is_cut), (vec![own.clone(), other(1)], false));
-        let all = Clients::new((0..1 << 16).map(other).chain([own.clone()]).collect());
+        let all = ClientList::new((0..1 << 16).map(other).chain([own.clone()]).collect());
         assert!(all.clients.len() > 5000 && all.is_cut && all.clients[0] == own);
         encode_response(&Response { number: 1, answer: Some(Answer::Clients(all)) }).unwrap();
     }

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use crate::engine::snapshot::Meta;
 use crate::storage::snapshot::backup::{check_place, BackupError, BackupWriter, Written};
 use crate::storage::snapshot::SnapshotFile;
-use crate::transport::admin::client::{mixed_up, Call, CallError, Session};
+use crate::transport::admin::client::{mixed_up, CallError, ToolCall, ToolConnection};
 use crate::transport::admin::group_downloads::GroupDownloads;
-use crate::transport::admin::messages::{Answer, Ask, GroupFile, Problem, ProblemKind, Response};
+use crate::transport::admin::messages::{AdminAsk, Answer, GroupFile, Problem, ProblemKind, Response};
 use crate::transport::peer::peers::Peers;
 
 /// Why a download failed. An earlier file at the same path is unchanged.
@@ -53,7 +53,7 @@ pub struct Downloaded {
     pub groups_without_copy: Vec<(String, String)>,
 }
 
-impl Call {
+impl ToolCall {
     /// Downloads a backup to `file`, which is complete and durable when this returns. The call's timeout applies to each
     /// snapshot, and then to each piece.
     ///
@@ -67,7 +67,7 @@ impl Call {
             return Err(mixed_up().into());
         };
         let mut backup = BackupWriter::begin(file)?;
-        let first = self.save(&mut session, &mut backup, &GroupFile { name, piece: Vec::new() }, Ask::Piece)?;
+        let first = self.save(&mut session, &mut backup, &GroupFile { name, piece: Vec::new() }, AdminAsk::Piece)?;
         let meta = Meta::decode(&first.head().meta);
         // Only a newer build's state cannot be read, because the file's checksums are right.
         let refused = |error| CallError::Problem(Problem::new(ProblemKind::Unsupported, format!("{error}")));
@@ -89,10 +89,10 @@ impl Call {
     /// Writes a snapshot's file, and requests what is missing of it.
     pub(super) fn save(
         &self,
-        session: &mut Session<'_>,
+        session: &mut ToolConnection<'_>,
         backup: &mut BackupWriter,
         GroupFile { name, piece }: &GroupFile,
-        more: impl Fn(u64) -> Ask,
+        more: impl Fn(u64) -> AdminAsk,
     ) -> Result<Arc<dyn SnapshotFile>, DownloadError> {
         let mut file = backup.add(name)?;
         file.write(piece)?;

@@ -10,16 +10,16 @@ use std::sync::atomic::AtomicBool;
 use crate::engine::group_table::GroupTable;
 use crate::engine::GroupId;
 use crate::storage::snapshot::backup::{BackupWriter, Missing};
-use crate::transport::admin::client::{mixed_up, Call, CallError, Session};
+use crate::transport::admin::client::{mixed_up, CallError, ToolCall, ToolConnection};
 use crate::transport::admin::download::{DownloadError, Scope};
-use crate::transport::admin::messages::{Answer, Ask, GroupBackup, GroupPiece, Problem, ProblemKind};
+use crate::transport::admin::messages::{AdminAsk, Answer, GroupBackup, GroupPiece, Problem, ProblemKind};
 
 /// A node reads as many requests of a tool at once.
 const IN_FLIGHT: usize = 8;
 
 /// The groups that are being downloaded.
 pub(super) struct GroupDownloads<'a> {
-    call: &'a Call,
+    call: &'a ToolCall,
     table: &'a GroupTable,
     scope: Scope,
     /// The groups that are not in the backup yet, with the last node's reason.
@@ -32,7 +32,7 @@ pub(super) struct GroupDownloads<'a> {
 
 impl<'a> GroupDownloads<'a> {
     /// Downloads groups of this table, which is that of the first group's snapshot.
-    pub fn new(call: &'a Call, table: &'a GroupTable, scope: Scope) -> Self {
+    pub fn new(call: &'a ToolCall, table: &'a GroupTable, scope: Scope) -> Self {
         let only = match &scope {
             Scope::Group(kind, name) => table.find(kind, name),
             Scope::All | Scope::Stale | Scope::FirstGroup => None,
@@ -48,7 +48,7 @@ impl<'a> GroupDownloads<'a> {
     /// `session` ended, or the backup cannot be written. Groups that no node could send are no error yet.
     pub fn run(
         &mut self,
-        mut session: Session<'_>,
+        mut session: ToolConnection<'_>,
         backup: &mut BackupWriter,
         is_given_up: &AtomicBool,
     ) -> Result<(), DownloadError> {
@@ -59,12 +59,12 @@ impl<'a> GroupDownloads<'a> {
         if self.left.is_empty() {
             return Ok(());
         }
-        let Answer::Members(members) = session.ask(Ask::Members(()), self.call.timeout)? else {
+        let Answer::Members(members) = session.ask(AdminAsk::Members(()), self.call.timeout)? else {
             return Err(mixed_up().into());
         };
         drop(session);
         for member in members.members.into_iter().filter(|member| member.connected && !member.address.is_empty()) {
-            let call = Call { address: member.address, ..self.call.clone() };
+            let call = ToolCall { address: member.address, ..self.call.clone() };
             let taken = call.connect(is_given_up).map_err(DownloadError::from);
             match taken.and_then(|mut session| self.take_from(&mut session, backup)) {
                 Err(DownloadError::File(error)) => return Err(error.into()),
@@ -106,13 +106,13 @@ impl<'a> GroupDownloads<'a> {
     }
 
     /// Takes what this node has of the groups that are left.
-    fn take_from(&mut self, session: &mut Session<'_>, backup: &mut BackupWriter) -> Result<(), DownloadError> {
+    fn take_from(&mut self, session: &mut ToolConnection<'_>, backup: &mut BackupWriter) -> Result<(), DownloadError> {
         let (is_stale, timeout) = (self.scope == Scope::Stale, self.call.timeout);
         let mut waiting = self.left.keys().copied().collect::<Vec<_>>().into_iter();
         let mut in_flight = BTreeMap::new();
         loop {
             for group in waiting.by_ref().take(IN_FLIGHT - in_flight.len()) {
-                in_flight.insert(session.send(Ask::GroupBackup(GroupBackup { group, is_stale }), timeout)?, group);
+                in_flight.insert(session.send(AdminAsk::GroupBackup(GroupBackup { group, is_stale }), timeout)?, group);
             }
             if in_flight.is_empty() {
                 return Ok(());
@@ -121,7 +121,7 @@ impl<'a> GroupDownloads<'a> {
             let group = in_flight.remove(&number).ok_or_else(mixed_up)?;
             match answer {
                 Ok(Answer::GroupFile(file)) if file.name.group == group => {
-                    let more = |offset| Ask::GroupPiece(GroupPiece { group, offset });
+                    let more = |offset| AdminAsk::GroupPiece(GroupPiece { group, offset });
                     self.call.save(session, backup, &file, more)?;
                     self.saved += 1;
                 }

@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicBool;
 use prost::Message;
 
 use crate::engine::{GroupId, NodeId};
-use crate::transport::admin::client::{mixed_up, Call, CallError};
-use crate::transport::admin::messages::{fitting, Answer, Ask, Release, Wanted};
+use crate::transport::admin::client::{mixed_up, CallError, ToolCall};
+use crate::transport::admin::messages::{fitting, AdminAsk, Answer, Release, Wanted};
 
 /// Which groups to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct ListGroups {
 
 /// A part of the list, in the order of the groups' ids. The answering node knows all groups from the replicated state.
 #[derive(Clone, PartialEq, Message)]
-pub struct Groups {
+pub struct GroupList {
     /// As many groups as fit into an answer.
     #[prost(message, repeated, tag = "1")]
     pub groups: Vec<ListedGroup>,
@@ -128,21 +128,21 @@ pub struct InGroup {
 /// The kinds of requests for one group. The answers are those of the same requests for the first group.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum GroupAsk {
-    /// As [`Ask::Locks`].
+    /// As [`AdminAsk::Locks`].
     #[prost(message, tag = "3")]
     Locks(Wanted),
-    /// As [`Ask::Release`].
+    /// As [`AdminAsk::Release`].
     #[prost(message, tag = "4")]
     Release(Release),
-    /// As [`Ask::TransferLeader`].
+    /// As [`AdminAsk::TransferLeader`].
     #[prost(uint64, tag = "5")]
     TransferLeader(NodeId),
-    /// As [`Ask::Snapshot`].
+    /// As [`AdminAsk::Snapshot`].
     #[prost(message, tag = "6")]
     Snapshot(()),
 }
 
-impl Groups {
+impl GroupList {
     /// A list with as many of `groups` as fit into an answer. The others are not put together.
     pub fn new(groups: impl Iterator<Item = ListedGroup>) -> Self {
         let mut seen = 0;
@@ -151,7 +151,7 @@ impl Groups {
     }
 }
 
-impl Call {
+impl ToolCall {
     /// Requests the whole list, which may take several answers, over one connection. The call's timeout applies to each.
     ///
     /// # Errors
@@ -162,14 +162,14 @@ impl Call {
         loop {
             let after = found.last().map_or(0, |group| group.id);
             let Filter { kind, name } = filter.clone();
-            let answer = session.ask(Ask::Groups(ListGroups { after, kind, name }), self.timeout)?;
+            let answer = session.ask(AdminAsk::Groups(ListGroups { after, kind, name }), self.timeout)?;
             match answer {
-                Answer::Groups(Groups { groups, is_cut: false }) => {
+                Answer::Groups(GroupList { groups, is_cut: false }) => {
                     found.extend(groups);
                     return Ok(found);
                 }
                 // Otherwise the list would never end.
-                Answer::Groups(Groups { groups, .. }) if groups.last().is_some_and(|last| last.id > after) => {
+                Answer::Groups(GroupList { groups, .. }) if groups.last().is_some_and(|last| last.id > after) => {
                     found.extend(groups);
                 }
                 _ => {
@@ -189,10 +189,10 @@ mod tests {
     fn the_list_is_cut_where_an_answer_is_full() {
         let group =
             |id: u64| ListedGroup { id, kind: "rooms".into(), name: format!("{id:0>250}"), ..Default::default() };
-        let all = Groups::new((1..=3).map(group));
+        let all = GroupList::new((1..=3).map(group));
         assert_eq!((all.groups.len(), all.is_cut), (3, false));
         let mut made = 0;
-        let cut = Groups::new((1..=10_000).map(group).inspect(|_| made += 1));
+        let cut = GroupList::new((1..=10_000).map(group).inspect(|_| made += 1));
         assert!(cut.is_cut && cut.groups.len() > 900, "{}", cut.groups.len());
         assert_eq!(made, cut.groups.len() + 1, "the others are not put together");
         encode_response(&Response { number: 1, answer: Some(Answer::Groups(cut)) }).unwrap();

@@ -13,12 +13,12 @@ use prost::Message;
 use crate::engine::coordination::{HeldClaim, Holder};
 use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::SnapshotName;
-use crate::transport::admin::clients::Clients;
-use crate::transport::admin::groups::{GroupCounts, Groups, InGroup, ListGroups};
+use crate::transport::admin::clients::ClientList;
+use crate::transport::admin::groups::{GroupCounts, GroupList, InGroup, ListGroups};
 use crate::transport::wire::checked::{checked, checksum_ahead, put_checksum};
-use crate::transport::wire::{frame, Kind, WireError, PROTOCOL_VERSION};
+use crate::transport::wire::{frame, FrameKind, WireError, PROTOCOL_VERSION};
 
-/// The largest body of an AdminRequest frame. A node can have a lower limit ([`crate::transport::Options`]).
+/// The largest body of an AdminRequest frame. A node can have a lower limit ([`crate::transport::NetworkOptions`]).
 pub const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// The largest body of an AdminResponse frame.
@@ -32,7 +32,7 @@ const OVERHEAD_BYTES: usize = 4;
 
 /// A request of a tool.
 #[derive(Clone, PartialEq, Message)]
-pub struct Request {
+pub struct AdminRequest {
     /// The request's number. The tool chooses it, and the answer repeats it.
     #[prost(uint64, tag = "1")]
     pub number: u64,
@@ -40,13 +40,13 @@ pub struct Request {
     #[prost(uint64, tag = "2")]
     pub timeout_ms: u64,
     /// The content of the request; `None` if only newer builds know its kind.
-    #[prost(oneof = "Ask", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 21, 22, 23, 24")]
-    pub ask: Option<Ask>,
+    #[prost(oneof = "AdminAsk", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 21, 22, 23, 24")]
+    pub ask: Option<AdminAsk>,
 }
 
 /// The kinds of requests.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Ask {
+pub enum AdminAsk {
     /// Return the node's status.
     #[prost(message, tag = "3")]
     Status(()),
@@ -61,7 +61,7 @@ pub enum Ask {
     TransferLeader(NodeId),
     /// Change the members.
     #[prost(message, tag = "7")]
-    Change(Change),
+    Change(MemberChanges),
     /// Add a new node to the cluster.
     #[prost(message, tag = "8")]
     Join(Join),
@@ -87,7 +87,7 @@ pub enum Ask {
     /// Return a piece of that snapshot's file, from this offset on.
     #[prost(uint64, tag = "22")]
     Piece(u64),
-    /// The same as [`Ask::Backup`] for a group besides the first one. Any node that has a copy of the group can be asked.
+    /// The same as [`AdminAsk::Backup`] for a group besides the first one. Any node that has a copy of the group can be asked.
     #[prost(message, tag = "23")]
     GroupBackup(GroupBackup),
     /// Return a piece of a group's snapshot. A node keeps the last files of a connection open.
@@ -101,7 +101,7 @@ pub struct GroupBackup {
     /// The group.
     #[prost(uint64, tag = "1")]
     pub group: GroupId,
-    /// As in [`Ask::Backup`].
+    /// As in [`AdminAsk::Backup`].
     #[prost(bool, tag = "2")]
     pub is_stale: bool,
 }
@@ -144,7 +144,7 @@ pub struct Release {
 
 /// Membership changes to make in one step.
 #[derive(Clone, PartialEq, Message)]
-pub struct Change {
+pub struct MemberChanges {
     /// The changes, as the engine encodes them.
     #[prost(bytes = "vec", tag = "1")]
     pub encoded: Vec<u8>,
@@ -184,46 +184,46 @@ pub enum Answer {
     /// The request was not carried out, or its outcome is unknown.
     #[prost(message, tag = "2")]
     Problem(Problem),
-    /// Answers [`Ask::Status`].
+    /// Answers [`AdminAsk::Status`].
     #[prost(message, boxed, tag = "3")]
     Status(Box<Status>),
-    /// Answers [`Ask::Members`].
+    /// Answers [`AdminAsk::Members`].
     #[prost(message, tag = "4")]
-    Members(Members),
-    /// Answers [`Ask::Snapshot`]: the snapshot of this index is durable.
+    Members(MemberList),
+    /// Answers [`AdminAsk::Snapshot`]: the snapshot of this index is durable.
     #[prost(uint64, tag = "5")]
     Snapshot(u64),
-    /// Answers [`Ask::TransferLeader`]: the node with this id now leads.
+    /// Answers [`AdminAsk::TransferLeader`]: the node with this id now leads.
     #[prost(uint64, tag = "6")]
     Leads(NodeId),
-    /// Answers [`Ask::Change`]: the changes have taken effect.
+    /// Answers [`AdminAsk::Change`]: the changes have taken effect.
     #[prost(message, tag = "7")]
     Changed(Changed),
-    /// Answers [`Ask::Join`]: the new node's id, and the addresses of the others.
+    /// Answers [`AdminAsk::Join`]: the new node's id, and the addresses of the others.
     #[prost(message, tag = "8")]
     Joined(Joined),
-    /// Answers [`Ask::Locks`].
+    /// Answers [`AdminAsk::Locks`].
     #[prost(message, tag = "9")]
-    Locks(Locks),
-    /// Answers [`Ask::Release`]: the holder has lost the lock.
+    Locks(LockList),
+    /// Answers [`AdminAsk::Release`]: the holder has lost the lock.
     #[prost(message, tag = "10")]
     Released(()),
-    /// Answers [`Ask::Clients`].
+    /// Answers [`AdminAsk::Clients`].
     #[prost(message, tag = "11")]
-    Clients(Clients),
-    /// Answers [`Ask::Groups`].
+    Clients(ClientList),
+    /// Answers [`AdminAsk::Groups`].
     #[prost(message, tag = "12")]
-    Groups(Groups),
-    /// Answers [`Ask::Backup`]: the name of the snapshot's file, which includes its length and checksum.
+    Groups(GroupList),
+    /// Answers [`AdminAsk::Backup`]: the name of the snapshot's file, which includes its length and checksum.
     #[prost(message, tag = "21")]
     Backup(SnapshotName),
-    /// Answers [`Ask::Piece`] and [`Ask::GroupPiece`]: bytes of the file; empty after its end.
+    /// Answers [`AdminAsk::Piece`] and [`AdminAsk::GroupPiece`]: bytes of the file; empty after its end.
     #[prost(bytes = "vec", tag = "22")]
     Piece(Vec<u8>),
-    /// Answers [`Ask::GroupBackup`].
+    /// Answers [`AdminAsk::GroupBackup`].
     #[prost(message, tag = "23")]
     GroupFile(GroupFile),
-    /// Answers [`Ask::GroupBackup`]: the group was removed.
+    /// Answers [`AdminAsk::GroupBackup`]: the group was removed.
     #[prost(message, tag = "24")]
     GroupRemoved(()),
 }
@@ -241,13 +241,13 @@ pub struct GroupFile {
 
 /// The holders of locks, in the state that the answering node has applied.
 #[derive(Clone, PartialEq, Message)]
-pub struct Locks {
+pub struct LockList {
     /// The replicated time of that state.
     #[prost(uint64, tag = "1")]
     pub now_ns: u64,
     /// The holders, in the order of the locks' names.
     #[prost(message, repeated, tag = "2")]
-    pub locks: Vec<Lock>,
+    pub locks: Vec<ListedLock>,
     /// Whether there may be more holders.
     #[prost(bool, tag = "3")]
     pub is_cut: bool,
@@ -255,7 +255,7 @@ pub struct Locks {
 
 /// A holder of a lock.
 #[derive(Clone, PartialEq, Message)]
-pub struct Lock {
+pub struct ListedLock {
     /// The lock's name.
     #[prost(string, tag = "1")]
     pub name: String,
@@ -276,13 +276,13 @@ pub struct Lock {
     pub note: String,
 }
 
-impl Locks {
+impl LockList {
     /// A list with as many of `held` as fit into an answer. The request has asked for at most `most`.
     pub fn new(held: Vec<HeldClaim>, most: usize, now_ns: u64) -> Self {
         let count = held.len();
         let locks = held.into_iter().map(|HeldClaim { name, holder, since_ns, waiting, note }| {
             let Holder { owner: holder, token, .. } = holder;
-            Lock { name, holder, token, since_ns, waiting: waiting as u64, note }
+            ListedLock { name, holder, token, since_ns, waiting: waiting as u64, note }
         });
         let locks = fitting(locks);
         Self { now_ns, is_cut: locks.len() < count || count >= most, locks }
@@ -290,7 +290,7 @@ impl Locks {
 
     /// The holders that were passed to [`Self::new`], without the ids of their claims.
     pub fn held(self) -> Vec<HeldClaim> {
-        let held = self.locks.into_iter().map(|Lock { name, holder, token, since_ns, waiting, note }| {
+        let held = self.locks.into_iter().map(|ListedLock { name, holder, token, since_ns, waiting, note }| {
             let waiting = usize::try_from(waiting).unwrap_or(usize::MAX);
             HeldClaim { name, holder: Holder { owner: holder, claim: 0, token }, since_ns, waiting, note }
         });
@@ -460,7 +460,7 @@ pub struct Status {
     pub groups: Option<GroupCounts>,
     /// The other members.
     #[prost(message, repeated, tag = "25")]
-    pub peers: Vec<Peer>,
+    pub peers: Vec<ListedPeer>,
     /// Whether the node lists the holders of locks for clients. Older builds do not.
     #[prost(bool, tag = "26")]
     pub lists_locks: bool,
@@ -469,7 +469,7 @@ pub struct Status {
 /// What a node knows about a peer.
 #[derive(Clone, PartialEq, Message)]
 #[cfg_attr(feature = "python", derive(pyo3::IntoPyObject))]
-pub struct Peer {
+pub struct ListedPeer {
     /// The peer's id.
     #[prost(uint64, tag = "1")]
     pub id: NodeId,
@@ -492,7 +492,7 @@ pub struct Peer {
 
 /// The members, in the state that the answering node has applied.
 #[derive(Clone, PartialEq, Message)]
-pub struct Members {
+pub struct MemberList {
     /// The leader; 0 if none is known.
     #[prost(uint64, tag = "1")]
     pub leader: NodeId,
@@ -532,16 +532,16 @@ pub struct Member {
 ///
 /// # Errors
 /// The request is larger than any node accepts.
-pub fn encode_request(request: &Request) -> Result<Vec<u8>, WireError> {
-    encode(Kind::AdminRequest, request, REQUEST_BYTES_MAX)
+pub fn encode_request(request: &AdminRequest) -> Result<Vec<u8>, WireError> {
+    encode(FrameKind::AdminRequest, request, REQUEST_BYTES_MAX)
 }
 
 /// Reads the body of an AdminRequest frame.
 ///
 /// # Errors
 /// The body is damaged.
-pub fn decode_request(body: &[u8]) -> Result<Request, WireError> {
-    decode(Kind::AdminRequest, body)
+pub fn decode_request(body: &[u8]) -> Result<AdminRequest, WireError> {
+    decode(FrameKind::AdminRequest, body)
 }
 
 /// Encodes a whole AdminResponse frame.
@@ -549,7 +549,7 @@ pub fn decode_request(body: &[u8]) -> Result<Request, WireError> {
 /// # Errors
 /// The answer is larger than any tool accepts.
 pub fn encode_response(response: &Response) -> Result<Vec<u8>, WireError> {
-    encode(Kind::AdminResponse, response, RESPONSE_BYTES_MAX)
+    encode(FrameKind::AdminResponse, response, RESPONSE_BYTES_MAX)
 }
 
 /// Reads the body of an AdminResponse frame.
@@ -557,10 +557,10 @@ pub fn encode_response(response: &Response) -> Result<Vec<u8>, WireError> {
 /// # Errors
 /// The body is damaged.
 pub fn decode_response(body: &[u8]) -> Result<Response, WireError> {
-    decode(Kind::AdminResponse, body)
+    decode(FrameKind::AdminResponse, body)
 }
 
-fn encode(kind: Kind, message: &impl Message, bytes_max: usize) -> Result<Vec<u8>, WireError> {
+fn encode(kind: FrameKind, message: &impl Message, bytes_max: usize) -> Result<Vec<u8>, WireError> {
     frame(PROTOCOL_VERSION, kind, 0, bytes_max, |buffer| {
         let checked = checksum_ahead(buffer);
         message.encode_raw(buffer);
@@ -568,7 +568,7 @@ fn encode(kind: Kind, message: &impl Message, bytes_max: usize) -> Result<Vec<u8
     })
 }
 
-fn decode<M: Message + Default>(kind: Kind, body: &[u8]) -> Result<M, WireError> {
+fn decode<M: Message + Default>(kind: FrameKind, body: &[u8]) -> Result<M, WireError> {
     let damaged = |problem: String| WireError::Body { kind, problem };
     let bytes = checked(body).ok_or_else(|| damaged("its checksum does not fit".into()))?;
     M::decode(bytes).map_err(|error| damaged(error.to_string()))
@@ -579,7 +579,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::transport::admin::clients::{Client, ClientConnection};
+    use crate::transport::admin::clients::{ClientConnection, ListedClient};
     use crate::transport::admin::groups::{GroupAsk, GroupCopy, ListedGroup};
     use crate::transport::wire::HEADER_LEN;
 
@@ -593,32 +593,33 @@ mod tests {
         proptest::collection::btree_map(".{0,10}", ".{0,10}", 0..4)
     }
 
-    fn ask() -> impl Strategy<Value = Option<Ask>> {
+    fn ask() -> impl Strategy<Value = Option<AdminAsk>> {
         prop_oneof![
             Just(None),
-            Just(Some(Ask::Status(()))),
-            Just(Some(Ask::Members(()))),
-            Just(Some(Ask::Snapshot(()))),
-            Just(Some(Ask::Clients(()))),
-            any::<u64>().prop_map(|to| Some(Ask::TransferLeader(to))),
-            (any::<u64>(), ".{0,20}", ".{0,20}").prop_map(|(after, kind, name)| Some(Ask::Groups(ListGroups {
+            Just(Some(AdminAsk::Status(()))),
+            Just(Some(AdminAsk::Members(()))),
+            Just(Some(AdminAsk::Snapshot(()))),
+            Just(Some(AdminAsk::Clients(()))),
+            any::<u64>().prop_map(|to| Some(AdminAsk::TransferLeader(to))),
+            (any::<u64>(), ".{0,20}", ".{0,20}").prop_map(|(after, kind, name)| Some(AdminAsk::Groups(ListGroups {
                 after,
                 kind,
                 name
             }))),
             (".{0,20}", ".{0,20}", any::<u64>()).prop_map(|(kind, name, to)| {
-                Some(Ask::InGroup(InGroup { kind, name, ask: Some(GroupAsk::TransferLeader(to)) }))
+                Some(AdminAsk::InGroup(InGroup { kind, name, ask: Some(GroupAsk::TransferLeader(to)) }))
             }),
-            any::<bool>().prop_map(|is_stale| Some(Ask::Backup(is_stale))),
-            any::<u64>().prop_map(|offset| Some(Ask::Piece(offset))),
-            any::<(u64, bool)>().prop_map(|(group, is_stale)| Some(Ask::GroupBackup(GroupBackup { group, is_stale }))),
-            any::<[u64; 2]>().prop_map(|[group, offset]| Some(Ask::GroupPiece(GroupPiece { group, offset }))),
-            any::<Vec<u8>>().prop_map(|encoded| Some(Ask::Change(Change { encoded }))),
-            (".{0,20}", any::<u64>()).prop_map(|(name, most)| Some(Ask::Locks(Wanted { most, name }))),
+            any::<bool>().prop_map(|is_stale| Some(AdminAsk::Backup(is_stale))),
+            any::<u64>().prop_map(|offset| Some(AdminAsk::Piece(offset))),
+            any::<(u64, bool)>()
+                .prop_map(|(group, is_stale)| Some(AdminAsk::GroupBackup(GroupBackup { group, is_stale }))),
+            any::<[u64; 2]>().prop_map(|[group, offset]| Some(AdminAsk::GroupPiece(GroupPiece { group, offset }))),
+            any::<Vec<u8>>().prop_map(|encoded| Some(AdminAsk::Change(MemberChanges { encoded }))),
+            (".{0,20}", any::<u64>()).prop_map(|(name, most)| Some(AdminAsk::Locks(Wanted { most, name }))),
             (".{0,20}", any::<u64>(), any::<bool>())
-                .prop_map(|(name, token, with_others)| Some(Ask::Release(Release { name, token, with_others }))),
+                .prop_map(|(name, token, with_others)| Some(AdminAsk::Release(Release { name, token, with_others }))),
             (".{0,20}", any::<[u8; 16]>(), ".{0,20}", texts()).prop_map(|(name, identity, address, metadata)| {
-                Some(Ask::Join(Join { name, identity: identity.to_vec(), address, metadata }))
+                Some(AdminAsk::Join(Join { name, identity: identity.to_vec(), address, metadata }))
             }),
         ]
     }
@@ -626,7 +627,7 @@ mod tests {
     fn answer() -> impl Strategy<Value = Option<Answer>> {
         let peer = (any::<[u64; 2]>(), ".{0,20}", any::<bool>(), proptest::option::of(".{0,20}"));
         let peers = proptest::collection::vec(peer, 0..4).prop_map(|peers| {
-            let peer = |([id, matched], address, connected, trouble): ([u64; 2], _, bool, Option<String>)| Peer {
+            let peer = |([id, matched], address, connected, trouble): ([u64; 2], _, bool, Option<String>)| ListedPeer {
                 id,
                 address,
                 connected,
@@ -658,7 +659,7 @@ mod tests {
                 Some(Answer::Status(Box::new(status)))
             }),
             (any::<[u64; 2]>(), members).prop_map(|([leader, incarnation], members)| {
-                Some(Answer::Members(Members { leader, members, incarnation }))
+                Some(Answer::Members(MemberList { leader, members, incarnation }))
             }),
             any::<u64>().prop_map(|index| Some(Answer::Snapshot(index))),
             (any::<[u64; 4]>(), any::<u32>()).prop_map(|([group, index, term, bytes], checksum)| {
@@ -673,17 +674,17 @@ mod tests {
             Just(Some(Answer::Released(()))),
             (any::<[u64; 4]>(), ".{0,20}").prop_map(|([session, silent_ns, connected_ns, idle_ns], address)| {
                 let connection = Some(ClientConnection { address, connected_ns, idle_ns });
-                Some(Answer::Clients(Clients::new(vec![Client { session, silent_ns, connection }])))
+                Some(Answer::Clients(ClientList::new(vec![ListedClient { session, silent_ns, connection }])))
             }),
             (any::<[u64; 4]>(), ".{0,20}").prop_map(|([now_ns, holder, token, since_ns], name)| {
-                let lock = Lock { note: name.clone(), name, holder, token, since_ns, waiting: 1 };
-                Some(Answer::Locks(Locks { now_ns, locks: vec![lock], is_cut: true }))
+                let lock = ListedLock { note: name.clone(), name, holder, token, since_ns, waiting: 1 };
+                Some(Answer::Locks(LockList { now_ns, locks: vec![lock], is_cut: true }))
             }),
             (any::<[u64; 4]>(), ".{0,20}", any::<Vec<u64>>(), 0.0..1e9).prop_map(
                 |([id, leader, log_bytes, snapshot_bytes], kind, members, commands_per_s)| {
                     let copy = GroupCopy { leader, log_bytes, snapshot_bytes, commands_per_s, has_failed: true };
                     let group = ListedGroup { id, name: kind.clone(), kind, copy: Some(copy), members };
-                    Some(Answer::Groups(Groups { groups: vec![group], is_cut: true }))
+                    Some(Answer::Groups(GroupList { groups: vec![group], is_cut: true }))
                 }
             ),
             (any::<u64>(), any::<Vec<u64>>()).prop_map(|(index, ids)| Some(Answer::Changed(Changed { index, ids }))),
@@ -695,7 +696,7 @@ mod tests {
     proptest! {
         #[test]
         fn requests_survive_the_round_trip(number in any::<u64>(), timeout_ms in any::<u64>(), ask in ask()) {
-            let request = Request { number, timeout_ms, ask };
+            let request = AdminRequest { number, timeout_ms, ask };
             let frame = encode_request(&request).map_err(|e| TestCaseError::fail(e.to_string()))?;
             prop_assert_eq!(decode_request(&frame[HEADER_LEN..]), Ok(request));
         }
@@ -735,7 +736,10 @@ mod tests {
             ask: String,
         }
         let newer = Newer { number: 8, ask: "something else".into() }.encode_to_vec();
-        assert_eq!(decode_request(&behind_a_checksum(&newer)), Ok(Request { number: 8, ..Request::default() }));
+        assert_eq!(
+            decode_request(&behind_a_checksum(&newer)),
+            Ok(AdminRequest { number: 8, ..AdminRequest::default() })
+        );
     }
 
     #[test]
@@ -745,17 +749,20 @@ mod tests {
             HeldClaim { name, holder: Holder { owner: 1, claim: 0, token: number }, since_ns: 5, waiting: 2, note }
         };
         let few = (1..4).map(held).collect::<Vec<_>>();
-        let all = Locks::new(few.clone(), 4, 9);
-        assert!(!all.is_cut && Locks::new(few.clone(), 3, 9).is_cut);
+        let all = LockList::new(few.clone(), 4, 9);
+        assert!(!all.is_cut && LockList::new(few.clone(), 3, 9).is_cut);
         assert_eq!(all.held(), few);
-        let locks = Locks::new((0..10_000).map(held).collect(), usize::MAX, 9);
+        let locks = LockList::new((0..10_000).map(held).collect(), usize::MAX, 9);
         assert!(locks.locks.len() > 200 && locks.is_cut);
         encode_response(&Response { number: 1, answer: Some(Answer::Locks(locks)) }).unwrap();
     }
 
     #[test]
     fn what_no_node_takes_is_not_sent() {
-        let ask = Some(Ask::Change(Change { encoded: vec![0; REQUEST_BYTES_MAX] }));
-        assert!(matches!(encode_request(&Request { number: 1, timeout_ms: 1, ask }), Err(WireError::TooLong { .. })));
+        let ask = Some(AdminAsk::Change(MemberChanges { encoded: vec![0; REQUEST_BYTES_MAX] }));
+        assert!(matches!(
+            encode_request(&AdminRequest { number: 1, timeout_ms: 1, ask }),
+            Err(WireError::TooLong { .. })
+        ));
     }
 }

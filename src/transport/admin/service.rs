@@ -14,16 +14,16 @@ use tokio::time::{sleep_until, timeout, Instant};
 
 use crate::measures::Limit;
 use crate::transport::admin::messages::{
-    decode_request, encode_response, Answer, Ask, Problem, ProblemKind, Response, REQUEST_BYTES_MAX,
+    decode_request, encode_response, AdminAsk, Answer, Problem, ProblemKind, Response, REQUEST_BYTES_MAX,
 };
 use crate::transport::common::sockets::configure_for_files;
-use crate::transport::events::Event;
+use crate::transport::events::NetworkEvent;
 use crate::transport::handshake::io::{linger, send_refusal, Handshake};
 use crate::transport::handshake::{Refusal, RefusalCode, Role};
 use crate::transport::peer::peers::Peers;
-use crate::transport::tls::stream::{send, Stream};
+use crate::transport::tls::stream::{send, MaybeTlsStream};
 use crate::transport::wire::frames::{read_frame, FrameError};
-use crate::transport::wire::{Kind, WireError};
+use crate::transport::wire::{FrameKind, WireError};
 
 #[derive(Default)]
 pub(in crate::transport) struct Tools {
@@ -61,14 +61,14 @@ struct Tool {
 }
 
 /// Why a tool's connection ends.
-enum End {
+enum ToolEnd {
     /// The tool has disconnected or is idle, or this node closes.
     Over(String),
     /// The node refuses the tool, and sends the reason.
     Refused(Refusal),
 }
 
-impl From<FrameError> for End {
+impl From<FrameError> for ToolEnd {
     fn from(error: FrameError) -> Self {
         match error {
             FrameError::Io(error) => Self::Over(error.to_string()),
@@ -77,14 +77,19 @@ impl From<FrameError> for End {
     }
 }
 
-impl From<WireError> for End {
+impl From<WireError> for ToolEnd {
     fn from(error: WireError) -> Self {
         Self::Refused(Refusal::new(RefusalCode::Malformed, error.to_string()))
     }
 }
 
 /// Handles a connection whose handshake says that it is an operator's tool's.
-pub(in crate::transport) fn admit(peers: &Rc<Peers>, handshake: Handshake, mut stream: Stream, from: SocketAddr) {
+pub(in crate::transport) fn admit(
+    peers: &Rc<Peers>,
+    handshake: Handshake,
+    mut stream: MaybeTlsStream,
+    from: SocketAddr,
+) {
     if peers.is_closing() || configure_for_files(stream.socket(), peers.options.silence_timeout).is_err() {
         return;
     }
@@ -171,7 +176,7 @@ impl Tools {
 }
 
 impl Tool {
-    async fn run(self: Rc<Self>, peers: Rc<Peers>, mut stream: Stream) {
+    async fn run(self: Rc<Self>, peers: Rc<Peers>, mut stream: MaybeTlsStream) {
         let (mut read, mut write) = split(&mut stream);
         let end = tokio::select! {
             end = self.read(&peers, &mut read) => end,
@@ -184,8 +189,8 @@ impl Tool {
         peers.tools.remove(self.number);
         self.report_left(&peers);
         match end {
-            End::Over(reason) => tracing::debug!(node = peers.me, %reason, "an operator's tool has left"),
-            End::Refused(refusal) => {
+            ToolEnd::Over(reason) => tracing::debug!(node = peers.me, %reason, "an operator's tool has left"),
+            ToolEnd::Refused(refusal) => {
                 if let Ok(from) = stream.socket().peer_addr() {
                     peers.refused_tool(from, &refusal);
                 }
@@ -197,11 +202,11 @@ impl Tool {
     /// Reports to the driver that this tool needs no more answers.
     fn report_left(&self, peers: &Peers) {
         if self.has_asked.get() {
-            peers.events.push(Event::ToolLeft { connection: self.number }, 0);
+            peers.events.push(NetworkEvent::ToolLeft { connection: self.number }, 0);
         }
     }
 
-    async fn read(&self, peers: &Peers, from: &mut (impl AsyncRead + Unpin)) -> End {
+    async fn read(&self, peers: &Peers, from: &mut (impl AsyncRead + Unpin)) -> ToolEnd {
         loop {
             match self.read_one(peers, from).await {
                 Ok(()) => {}
@@ -210,7 +215,7 @@ impl Tool {
         }
     }
 
-    async fn read_one(&self, peers: &Peers, from: &mut (impl AsyncRead + Unpin)) -> Result<(), End> {
+    async fn read_one(&self, peers: &Peers, from: &mut (impl AsyncRead + Unpin)) -> Result<(), ToolEnd> {
         let options = &peers.options;
         while self.closing.get() || self.in_flight.get() >= options.admin_in_flight_max.max(1) {
             self.room.notified().await;
@@ -220,37 +225,37 @@ impl Tool {
         let limit = options.admin_request_bytes_max.min(REQUEST_BYTES_MAX);
         let header = read_frame(from, self.version, limit, &mut body).await?;
         match header.kind {
-            Kind::AdminRequest => {}
-            Kind::Goodbye | Kind::Refuse => return Err(End::Over("it has closed the connection".into())),
+            FrameKind::AdminRequest => {}
+            FrameKind::Goodbye | FrameKind::Refuse => return Err(ToolEnd::Over("it has closed the connection".into())),
             other => return Err(WireError::Unexpected(other).into()),
         }
         let mut request = decode_request(&body)?;
-        if self.role == Role::Join && !matches!(request.ask, Some(Ask::Join(_))) {
+        if self.role == Role::Join && !matches!(request.ask, Some(AdminAsk::Join(_))) {
             let reason = "a connection for joining the cluster accepts no other request";
-            return Err(End::Refused(Refusal::new(RefusalCode::Role, reason)));
+            return Err(ToolEnd::Refused(Refusal::new(RefusalCode::Role, reason)));
         }
         let most = u64::try_from(options.admin_timeout_max.as_millis()).unwrap_or(u64::MAX);
         request.timeout_ms = request.timeout_ms.min(most);
         self.active.set(Instant::now());
         self.in_flight.set(self.in_flight.get() + 1);
         self.has_asked.set(true);
-        peers.events.push(Event::Asked { connection: self.number, request }, body.len());
+        peers.events.push(NetworkEvent::Asked { connection: self.number, request }, body.len());
         Ok(())
     }
 
-    async fn write(&self, to: &mut (impl AsyncWrite + Unpin), limit: Duration) -> End {
+    async fn write(&self, to: &mut (impl AsyncWrite + Unpin), limit: Duration) -> ToolEnd {
         loop {
             let Some(frame) = self.next_answer() else {
                 if self.closing.get() {
-                    return End::Over("this node closes".into());
+                    return ToolEnd::Over("this node closes".into());
                 }
                 self.news.notified().await;
                 continue;
             };
             match timeout(limit, send(to, &frame)).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => return End::Over(error.to_string()),
-                Err(_) => return End::Over(format!("it did not read its answers for {limit:?}")),
+                Ok(Err(error)) => return ToolEnd::Over(error.to_string()),
+                Err(_) => return ToolEnd::Over(format!("it did not read its answers for {limit:?}")),
             }
             self.active.set(Instant::now());
             self.in_flight.set(self.in_flight.get().saturating_sub(1));
@@ -264,13 +269,13 @@ impl Tool {
 
     /// Returns when the tool has no pending request and has sent none for `idle`. A request that has arrived only in
     /// part does not count.
-    async fn watch(&self, idle: Duration) -> End {
+    async fn watch(&self, idle: Duration) -> ToolEnd {
         loop {
             sleep_until(self.active.get() + idle).await;
             if self.in_flight.get() > 0 {
                 self.active.set(Instant::now());
             } else if self.active.get().elapsed() >= idle {
-                return End::Over(format!("it asked nothing for {idle:?}"));
+                return ToolEnd::Over(format!("it asked nothing for {idle:?}"));
             }
         }
     }

@@ -13,7 +13,7 @@ pub type Range = Result<(Vec<Applied>, u64), u64>;
 const COMPACTED: u8 = 0;
 const COMPLETE: u8 = 1;
 
-/// Encodes the answer to [`Ask::Range`](crate::transport::client::messages::Ask::Range).
+/// Encodes the answer to [`ClientAsk::Range`](crate::transport::client::messages::ClientAsk::Range).
 pub fn encode_range(range: &Range) -> Vec<u8> {
     let mut buffer = Vec::new();
     match range {
@@ -56,8 +56,8 @@ const TICK: u8 = 5;
 const GROUP: u8 = 6;
 
 /// Encodes the outcome of a command about locks, ticks or groups, and the answers to
-/// [`Ask::WatchClaim`](crate::transport::client::messages::Ask::WatchClaim) and
-/// [`Ask::WatchHolders`](crate::transport::client::messages::Ask::WatchHolders).
+/// [`ClientAsk::WatchClaim`](crate::transport::client::messages::ClientAsk::WatchClaim) and
+/// [`ClientAsk::WatchHolders`](crate::transport::client::messages::ClientAsk::WatchHolders).
 pub fn encode_claims(answer: &ClaimAnswer) -> Vec<u8> {
     let mut buffer = Vec::new();
     match answer {

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::engine::NodeId;
 use crate::inherited;
-use crate::transport::client::duplex::{Duplex, Stream};
+use crate::transport::client::duplex::{ClientStream, Duplex};
 use crate::transport::client::handshake::{handshake_with_host, ClientHandshakeError};
 use crate::transport::common::sockets::configure;
 use crate::transport::handshake::RefusalCode;
@@ -20,7 +20,7 @@ use crate::transport::tls::certificate;
 use crate::transport::tls::secure::{self, TlsHandshakeError};
 use crate::transport::tls::stream;
 use crate::transport::tls::{Files, TlsError};
-use crate::transport::wire::Kind;
+use crate::transport::wire::FrameKind;
 
 /// The address at which a node serves clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,7 +143,12 @@ impl Dialling {
         Err(last)
     }
 
-    async fn encrypt(&self, stream: TcpStream, files: &Files, address: &str) -> Result<stream::Stream, Unreached> {
+    async fn encrypt(
+        &self,
+        stream: TcpStream,
+        files: &Files,
+        address: &str,
+    ) -> Result<stream::MaybeTlsStream, Unreached> {
         let files = files.clone();
         let config = tokio::task::spawn_blocking(move || files.client()).await.map_err(io::Error::other)??;
         let name = certificate::name_of(address).map_err(ClientHandshakeError::ByUs)?;
@@ -159,11 +164,15 @@ impl Dialling {
         Ok(stream)
     }
 
-    async fn handshake(&self, mut stream: impl Stream + 'static, endpoint: SocketAddr) -> Result<Reached, Unreached> {
+    async fn handshake(
+        &self,
+        mut stream: impl ClientStream + 'static,
+        endpoint: SocketAddr,
+    ) -> Result<Reached, Unreached> {
         let handshake = handshake_with_host(&mut stream, &self.cluster);
         let (hello, version) = within("the handshake", self.handshake_timeout, handshake).await?;
         let (host, serves_groups) = (hello.from, hello.serves_groups);
-        Ok(Reached { host, endpoint, serves_groups, duplex: Duplex::new(stream, version, Kind::ClientRequest) })
+        Ok(Reached { host, endpoint, serves_groups, duplex: Duplex::new(stream, version, FrameKind::ClientRequest) })
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use crate::transport::handshake::{encode_refusal, Refusal};
 use crate::transport::wire::backlog::Backlog;
 use crate::transport::wire::read_buffer::{free_if_large, ReadBuffer};
-use crate::transport::wire::{begin, end, Header, Kind, WireError};
+use crate::transport::wire::{begin, end, FrameKind, Header, WireError};
 
 /// After a frame has reached this size, another one is started, so that the receiver can already handle the first.
 pub const FRAME_BYTES_SOFT_MAX: usize = 256 << 10;
@@ -26,16 +26,16 @@ const ROOM_BYTES_MIN: usize = 8 << 10;
 const ROOM_BYTES_MAX: usize = 256 << 10;
 
 /// A stream that carries a connection.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin {}
+pub trait ClientStream: AsyncRead + AsyncWrite + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream for S {}
 
 /// One side of a connection after its handshake.
 pub struct Duplex {
-    stream: Box<dyn Stream>,
+    stream: Box<dyn ClientStream>,
     version: u8,
     /// The kind of the frames that are written.
-    kind: Kind,
+    kind: FrameKind,
     /// This round's frames.
     round: Vec<u8>,
     /// Where the last frame begins, if it can still take messages.
@@ -49,7 +49,7 @@ pub struct Duplex {
 
 impl Duplex {
     /// A connection that writes frames of this kind.
-    pub fn new(stream: impl Stream + 'static, version: u8, kind: Kind) -> Self {
+    pub fn new(stream: impl ClientStream + 'static, version: u8, kind: FrameKind) -> Self {
         Self {
             stream: Box::new(stream),
             version,

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use crate::transport::client::duplex::Stream;
+use crate::transport::client::duplex::ClientStream;
 use crate::transport::handshake::io::check_tool;
 use crate::transport::handshake::{
     decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer, encode_refusal, Gate, HandshakeOffer,
@@ -11,7 +11,7 @@ use crate::transport::handshake::{
 };
 use crate::transport::tls::stream::send;
 use crate::transport::wire::frames::{read_handshake, FrameError};
-use crate::transport::wire::{Kind, WireError};
+use crate::transport::wire::{FrameKind, WireError};
 
 /// Why the handshake of a client failed.
 #[derive(Debug, thiserror::Error)]
@@ -43,8 +43,12 @@ impl From<FrameError> for ClientHandshakeError {
 ///
 /// # Errors
 /// The handshake failed.
-pub async fn handshake_with_host(stream: &mut impl Stream, cluster: &str) -> Result<(Hello, u8), ClientHandshakeError> {
-    send(stream, &encode_offer(Kind::Hello, &HandshakeOffer::new(Hello::of_no_node(cluster, Role::Client)))?).await?;
+pub async fn handshake_with_host(
+    stream: &mut impl ClientStream,
+    cluster: &str,
+) -> Result<(Hello, u8), ClientHandshakeError> {
+    send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(Hello::of_no_node(cluster, Role::Client)))?)
+        .await?;
     let (kind, body) = read_handshake(stream).await?;
     let offer = decode_answer(kind, &body)?.map_err(ClientHandshakeError::ByThem)?;
     let version = offer.common_version().map_err(ClientHandshakeError::ByUs)?;
@@ -61,11 +65,11 @@ pub async fn handshake_with_host(stream: &mut impl Stream, cluster: &str) -> Res
 /// # Errors
 /// The handshake failed. The client was sent the reason.
 pub(in crate::transport) async fn handshake_with_local_client(
-    stream: &mut impl Stream,
+    stream: &mut impl ClientStream,
     gate: &dyn Gate,
 ) -> Result<u8, ClientHandshakeError> {
     let (kind, body) = read_handshake(stream).await?;
-    if kind != Kind::Hello {
+    if kind != FrameKind::Hello {
         return Err(WireError::Unexpected(kind).into());
     }
     let offer = decode_offer(kind, &body)?;
@@ -85,10 +89,10 @@ pub(in crate::transport) async fn handshake_with_local_client(
             return Err(ClientHandshakeError::ByUs(refusal));
         }
     };
-    send(stream, &encode_offer(Kind::Welcome, &HandshakeOffer::new(ours))?).await?;
+    send(stream, &encode_offer(FrameKind::Welcome, &HandshakeOffer::new(ours))?).await?;
     match read_handshake(stream).await? {
-        (Kind::Confirm, _) => Ok(version),
-        (Kind::Refuse, body) => Err(ClientHandshakeError::ByThem(decode_refusal(&body)?)),
+        (FrameKind::Confirm, _) => Ok(version),
+        (FrameKind::Refuse, body) => Err(ClientHandshakeError::ByThem(decode_refusal(&body)?)),
         (other, _) => Err(WireError::Unexpected(other).into()),
     }
 }

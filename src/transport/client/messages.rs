@@ -12,7 +12,7 @@ use crate::engine::command;
 use crate::engine::coordination::ClaimId;
 use crate::engine::{GroupId, NodeId, Until};
 use crate::transport::client::duplex::FRAME_BYTES_SOFT_MAX;
-use crate::transport::wire::{put_each, put_string, put_words, Fields, Kind, WireError};
+use crate::transport::wire::{put_each, put_string, put_words, Fields, FrameKind, WireError};
 
 /// The largest body of a ClientAnswer frame.
 pub const ANSWERS_BYTES_MAX: usize = 128 << 20;
@@ -38,7 +38,7 @@ pub fn request_bytes_max(payload_bytes_max: u64) -> usize {
 
 /// A message from the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request<'a> {
+pub enum ClientRequest<'a> {
     /// Opens the session. This must be the first message of every connection: the host does not answer earlier ones.
     Open {
         /// The client's session, or 0 for a new one.
@@ -46,12 +46,12 @@ pub enum Request<'a> {
         /// A new session expires if the cluster receives nothing from the client for this long, in replicated time.
         ttl_ns: u64,
     },
-    /// [`Request::Open`] for a session in another group than the first one. It can also be answered by
+    /// [`ClientRequest::Open`] for a session in another group than the first one. It can also be answered by
     /// [`Reply::NoGroup`].
     OpenGroup {
         /// The client's session in the group, or 0 for a new one.
         session: u64,
-        /// As in [`Request::Open`].
+        /// As in [`ClientRequest::Open`].
         ttl_ns: u64,
         /// The group.
         group: GroupId,
@@ -63,7 +63,7 @@ pub enum Request<'a> {
         /// The proposal's number. The client counts up, and may continue the count in its next session.
         number: u64,
         /// The kind of the command. Membership changes are not allowed.
-        kind: command::Kind,
+        kind: command::CommandKind,
         /// The command without its header. If it has an idempotency key, that comes first.
         payload: &'a [u8],
     },
@@ -74,7 +74,7 @@ pub enum Request<'a> {
         /// Milliseconds until the client gives up; `u64::MAX` for never.
         timeout_ms: u64,
         /// The read.
-        ask: Ask<'a>,
+        ask: ClientAsk<'a>,
     },
     /// Cancels a call: the host does not answer it any more.
     Cancel {
@@ -89,7 +89,7 @@ pub enum Request<'a> {
 
 /// The kinds of reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ask<'a> {
+pub enum ClientAsk<'a> {
     /// Answered once the host's application has applied everything that was committed before this request.
     Barrier,
     /// Applied commands after the index `after`, about `max_bytes` of them. The answer is a
@@ -119,13 +119,13 @@ pub enum Ask<'a> {
     /// A query to the application, answered with the application's own data.
     Query {
         /// For the state machine, or for a replicated object.
-        kind: command::Kind,
+        kind: command::CommandKind,
         /// Whether the host may answer from its current state, without a read barrier.
         is_stale: bool,
         /// The query.
         payload: &'a [u8],
     },
-    /// The holders of locks: [`crate::transport::admin::messages::Locks`] in Protobuf. Only for hosts whose status says
+    /// The holders of locks: [`crate::transport::admin::messages::LockList`] in Protobuf. Only for hosts whose status says
     /// that they support it.
     Locks {
         /// The most holders to return.
@@ -141,7 +141,7 @@ pub enum Ask<'a> {
 /// A message from the host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reply<'a> {
-    /// Answers [`Request::Open`].
+    /// Answers [`ClientRequest::Open`].
     Open {
         /// The session, a new one if the client has sent 0.
         session: u64,
@@ -153,7 +153,7 @@ pub enum Reply<'a> {
     /// The session has expired. Commands sent under it are no longer applied, and its locks are released. The client
     /// opens another session on the same connection.
     Expired,
-    /// Answers [`Request::Propose`]: the command was applied.
+    /// Answers [`ClientRequest::Propose`]: the command was applied.
     Outcome {
         /// The proposal's number.
         number: u64,
@@ -163,14 +163,14 @@ pub enum Reply<'a> {
         /// [`crate::transport::client::answers::encode_claims`].
         outcome: &'a [u8],
     },
-    /// Answers [`Request::Propose`]: the command was applied, but its result is no longer known.
+    /// Answers [`ClientRequest::Propose`]: the command was applied, but its result is no longer known.
     WithoutResult {
         /// The proposal's number.
         number: u64,
         /// The command was applied at or before this index.
         index: u64,
     },
-    /// Answers [`Request::Propose`]: the host does not propose the command, or has stopped trying.
+    /// Answers [`ClientRequest::Propose`]: the host does not propose the command, or has stopped trying.
     Refused {
         /// The proposal's number.
         number: u64,
@@ -180,7 +180,7 @@ pub enum Reply<'a> {
         /// The reason, and what to do.
         reason: &'a str,
     },
-    /// Answers [`Request::Ask`].
+    /// Answers [`ClientRequest::Ask`].
     Answered {
         /// The call's number.
         call: u64,
@@ -189,7 +189,7 @@ pub enum Reply<'a> {
         /// The answer, in the format of the request.
         answer: &'a [u8],
     },
-    /// Answers [`Request::Ask`]: the read failed.
+    /// Answers [`ClientRequest::Ask`]: the read failed.
     Failed {
         /// The call's number.
         call: u64,
@@ -198,7 +198,7 @@ pub enum Reply<'a> {
         /// For people: the reason, and what to do.
         reason: &'a str,
     },
-    /// The last index that the host's application has applied. After a [`Request::Follow`], the host sends it when it
+    /// The last index that the host's application has applied. After a [`ClientRequest::Follow`], the host sends it when it
     /// has changed: at most once in a round, and after all outcomes up to that index.
     Applied(u64),
     /// The leader. The host sends it after [`Reply::Open`], and when it changes.
@@ -212,7 +212,7 @@ pub enum Reply<'a> {
     },
     /// The host closes: the client should connect to another one now.
     Parting,
-    /// Answers [`Request::OpenGroup`]: this host cannot serve the group.
+    /// Answers [`ClientRequest::OpenGroup`]: this host cannot serve the group.
     NoGroup {
         /// [`Problem::Elsewhere`] if another host may serve it, otherwise [`Problem::Refused`].
         problem: Problem,
@@ -265,15 +265,17 @@ mod tag {
     pub const NO_GROUP: u8 = 139;
 }
 
-impl Request<'_> {
+impl ClientRequest<'_> {
     /// The most bytes that it takes in a frame.
     pub fn size(&self) -> usize {
         const FIXED: usize = 64;
         FIXED
             + match self {
-                Self::Propose { payload, .. } | Self::Ask { ask: Ask::Query { payload, .. }, .. } => payload.len(),
-                Self::Ask { ask: Ask::WatchHolders { name, seen }, .. } => name.len() + 8 * seen.len(),
-                Self::Ask { ask: Ask::Locks { name, .. }, .. } => name.len(),
+                Self::Propose { payload, .. } | Self::Ask { ask: ClientAsk::Query { payload, .. }, .. } => {
+                    payload.len()
+                }
+                Self::Ask { ask: ClientAsk::WatchHolders { name, seen }, .. } => name.len() + 8 * seen.len(),
+                Self::Ask { ask: ClientAsk::Locks { name, .. }, .. } => name.len(),
                 _ => 0,
             }
     }
@@ -297,7 +299,7 @@ impl Request<'_> {
     }
 }
 
-impl Ask<'_> {
+impl ClientAsk<'_> {
     fn put(&self, buffer: &mut Vec<u8>, call: u64, timeout_ms: u64) {
         match self {
             Self::Barrier => put(buffer, tag::BARRIER, &[call, timeout_ms]),
@@ -387,17 +389,17 @@ pub(super) fn put(buffer: &mut Vec<u8>, tag: u8, words: &[u64]) {
 }
 
 /// Decodes the body of a ClientRequest frame. The first error ends the messages.
-pub fn read_requests(body: &[u8]) -> impl Iterator<Item = Result<Request<'_>, WireError>> {
-    read(Kind::ClientRequest, body, take_request)
+pub fn read_requests(body: &[u8]) -> impl Iterator<Item = Result<ClientRequest<'_>, WireError>> {
+    read(FrameKind::ClientRequest, body, take_request)
 }
 
 /// Decodes the body of a ClientAnswer frame. The first error ends the messages.
 pub fn read_answers(body: &[u8]) -> impl Iterator<Item = Result<Reply<'_>, WireError>> {
-    read(Kind::ClientAnswer, body, take_answer)
+    read(FrameKind::ClientAnswer, body, take_answer)
 }
 
 fn read<'a, M: 'a>(
-    kind: Kind,
+    kind: FrameKind,
     body: &'a [u8],
     take: impl Fn(&mut Fields<'a>) -> Option<M> + 'a,
 ) -> impl Iterator<Item = Result<M, WireError>> + 'a {
@@ -413,43 +415,47 @@ fn read<'a, M: 'a>(
     })
 }
 
-fn take_request<'a>(fields: &mut Fields<'a>) -> Option<Request<'a>> {
+fn take_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
     let tag = fields.u8()?;
     let (call, timeout_ms) = match tag {
-        tag::OPEN => return Some(Request::Open { session: fields.u64()?, ttl_ns: fields.u64()? }),
+        tag::OPEN => return Some(ClientRequest::Open { session: fields.u64()?, ttl_ns: fields.u64()? }),
         tag::OPEN_GROUP => {
-            return Some(Request::OpenGroup { session: fields.u64()?, ttl_ns: fields.u64()?, group: fields.u64()? });
+            return Some(ClientRequest::OpenGroup {
+                session: fields.u64()?,
+                ttl_ns: fields.u64()?,
+                group: fields.u64()?,
+            });
         }
-        tag::ANSWERED_BELOW => return Some(Request::AnsweredBelow(fields.u64()?)),
+        tag::ANSWERED_BELOW => return Some(ClientRequest::AnsweredBelow(fields.u64()?)),
         tag::PROPOSE => {
             let (number, kind) = (fields.u64()?, proposable(fields.u8()?)?);
             let payload = fields.string()?;
-            let is_whole = kind != command::Kind::Keyed || payload.len() >= command::KEY_LEN;
-            return is_whole.then_some(Request::Propose { number, kind, payload });
+            let is_whole = kind != command::CommandKind::Keyed || payload.len() >= command::KEY_LEN;
+            return is_whole.then_some(ClientRequest::Propose { number, kind, payload });
         }
-        tag::CANCEL => return Some(Request::Cancel { call: fields.u64()? }),
-        tag::FOLLOW => return Some(Request::Follow),
-        tag::CLOSE => return Some(Request::Close),
+        tag::CANCEL => return Some(ClientRequest::Cancel { call: fields.u64()? }),
+        tag::FOLLOW => return Some(ClientRequest::Follow),
+        tag::CLOSE => return Some(ClientRequest::Close),
         _ => (fields.u64()?, fields.u64()?),
     };
     let ask = match tag {
-        tag::BARRIER => Ask::Barrier,
-        tag::RANGE => Ask::Range { after: fields.u64()?, max_bytes: fields.u64()? },
+        tag::BARRIER => ClientAsk::Barrier,
+        tag::RANGE => ClientAsk::Range { after: fields.u64()?, max_bytes: fields.u64()? },
         tag::WATCH_CLAIM => {
             let claim = fields.u64()?;
-            Ask::WatchClaim { claim, until: if flag(fields)? { Until::Gone } else { Until::Holds } }
+            ClientAsk::WatchClaim { claim, until: if flag(fields)? { Until::Gone } else { Until::Holds } }
         }
-        tag::WATCH_HOLDERS => Ask::WatchHolders { name: fields.text()?, seen: fields.words()? },
+        tag::WATCH_HOLDERS => ClientAsk::WatchHolders { name: fields.text()?, seen: fields.words()? },
         tag::QUERY => {
-            let kind = proposable(fields.u8()?).filter(|kind| *kind != command::Kind::Keyed)?;
+            let kind = proposable(fields.u8()?).filter(|kind| *kind != command::CommandKind::Keyed)?;
             let is_stale = flag(fields)?;
-            Ask::Query { kind, is_stale, payload: fields.string()? }
+            ClientAsk::Query { kind, is_stale, payload: fields.string()? }
         }
-        tag::LOCKS => Ask::Locks { most: fields.u64()?, name: fields.text()? },
-        tag::STATUS => Ask::Status,
+        tag::LOCKS => ClientAsk::Locks { most: fields.u64()?, name: fields.text()? },
+        tag::STATUS => ClientAsk::Status,
         _ => return None,
     };
-    Some(Request::Ask { call, timeout_ms, ask })
+    Some(ClientRequest::Ask { call, timeout_ms, ask })
 }
 
 fn take_answer<'a>(fields: &mut Fields<'a>) -> Option<Reply<'a>> {
@@ -477,8 +483,8 @@ fn take_answer<'a>(fields: &mut Fields<'a>) -> Option<Reply<'a>> {
 }
 
 /// The kind of a command, if clients may propose it.
-fn proposable(byte: u8) -> Option<command::Kind> {
-    use command::Kind::{Application, Coordination, Group, Keyed, Note, Object};
+fn proposable(byte: u8) -> Option<command::CommandKind> {
+    use command::CommandKind::{Application, Coordination, Group, Keyed, Note, Object};
     [Application, Coordination, Object, Note, Keyed, Group].into_iter().find(|kind| *kind as u8 == byte)
 }
 
@@ -499,7 +505,7 @@ pub struct Requests {
 impl Requests {
     /// Encodes these requests.
     #[cfg(feature = "sim")]
-    pub fn of(requests: &[Request<'_>]) -> Self {
+    pub fn of(requests: &[ClientRequest<'_>]) -> Self {
         let mut body = Vec::new();
         requests.iter().for_each(|request| request.put(&mut body));
         Self { body }
@@ -521,7 +527,7 @@ impl Requests {
     }
 
     /// The requests, in order.
-    pub fn iter(&self) -> impl Iterator<Item = Request<'_>> {
+    pub fn iter(&self) -> impl Iterator<Item = ClientRequest<'_>> {
         read_requests(&self.body).map_while(Result::ok)
     }
 }
@@ -532,8 +538,8 @@ mod tests {
 
     use super::*;
 
-    fn kind() -> impl Strategy<Value = command::Kind> {
-        use command::Kind::{Application, Coordination, Note, Object};
+    fn kind() -> impl Strategy<Value = command::CommandKind> {
+        use command::CommandKind::{Application, Coordination, Note, Object};
         prop::sample::select(vec![Application, Coordination, Object, Note])
     }
 
@@ -544,25 +550,31 @@ mod tests {
         (any::<Vec<u8>>(), ".{0,40}", any::<Vec<u64>>())
     }
 
-    fn request<'a>(which: u8, words: [u64; 4], flag: bool, kind: command::Kind, lent: &'a Lent) -> Request<'a> {
+    fn request<'a>(
+        which: u8,
+        words: [u64; 4],
+        flag: bool,
+        kind: command::CommandKind,
+        lent: &'a Lent,
+    ) -> ClientRequest<'a> {
         let ([a, b, c, d], (payload, name, seen)) = (words, lent);
         let ask = match which {
-            0 => return Request::Open { session: a, ttl_ns: b },
-            1 => return Request::AnsweredBelow(a),
-            2 => return Request::Propose { number: a, kind, payload },
-            3 => return Request::Cancel { call: a },
-            4 => return Request::Close,
-            5 => Ask::Barrier,
-            6 => Ask::Range { after: c, max_bytes: d },
-            7 => Ask::WatchClaim { claim: c, until: if flag { Until::Gone } else { Until::Holds } },
-            8 => Ask::WatchHolders { name, seen: seen.clone() },
-            9 => Ask::Query { kind, is_stale: flag, payload },
-            10 => return Request::Follow,
-            11 => return Request::OpenGroup { session: a, ttl_ns: b, group: c },
-            12 => Ask::Locks { most: c, name },
-            _ => Ask::Status,
+            0 => return ClientRequest::Open { session: a, ttl_ns: b },
+            1 => return ClientRequest::AnsweredBelow(a),
+            2 => return ClientRequest::Propose { number: a, kind, payload },
+            3 => return ClientRequest::Cancel { call: a },
+            4 => return ClientRequest::Close,
+            5 => ClientAsk::Barrier,
+            6 => ClientAsk::Range { after: c, max_bytes: d },
+            7 => ClientAsk::WatchClaim { claim: c, until: if flag { Until::Gone } else { Until::Holds } },
+            8 => ClientAsk::WatchHolders { name, seen: seen.clone() },
+            9 => ClientAsk::Query { kind, is_stale: flag, payload },
+            10 => return ClientRequest::Follow,
+            11 => return ClientRequest::OpenGroup { session: a, ttl_ns: b, group: c },
+            12 => ClientAsk::Locks { most: c, name },
+            _ => ClientAsk::Status,
         };
-        Request::Ask { call: a, timeout_ms: b, ask }
+        ClientRequest::Ask { call: a, timeout_ms: b, ask }
     }
 
     fn answer<'a>(which: u8, words: [u64; 4], flag: bool, lent: &'a Lent) -> Reply<'a> {
@@ -658,7 +670,7 @@ mod tests {
         #[test]
         fn what_is_cut_off_is_an_error(lent in lent(), kind in kind(), cut in any::<prop::sample::Index>()) {
             let mut body = Vec::new();
-            Request::Propose { number: 7, kind, payload: &lent.0 }.put(&mut body);
+            ClientRequest::Propose { number: 7, kind, payload: &lent.0 }.put(&mut body);
             body.truncate(1 + cut.index(body.len() - 1));
             prop_assert!(read_requests(&body).any(|request| request.is_err()));
         }
@@ -667,7 +679,7 @@ mod tests {
     #[test]
     fn a_client_changes_no_members() {
         let mut body = Vec::new();
-        Request::Propose { number: 1, kind: command::Kind::Membership, payload: b"out" }.put(&mut body);
+        ClientRequest::Propose { number: 1, kind: command::CommandKind::Membership, payload: b"out" }.put(&mut body);
         assert!(matches!(read_requests(&body).next(), Some(Err(WireError::Body { .. }))));
     }
 }

@@ -12,25 +12,25 @@ use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout, Instant};
 
 use crate::measures::Limit;
-use crate::transport::client::duplex::{Duplex, Stream, FRAME_BYTES_SOFT_MAX};
+use crate::transport::client::duplex::{ClientStream, Duplex, FRAME_BYTES_SOFT_MAX};
 use crate::transport::client::messages::{
-    read_requests, Problem, Reply, Request, Requests, ANSWERS_BYTES_MAX, REQUEST_WEIGHT,
+    read_requests, ClientRequest, Problem, Reply, Requests, ANSWERS_BYTES_MAX, REQUEST_WEIGHT,
 };
 use crate::transport::common::sockets::configure;
 use crate::transport::handshake::io::Handshake;
 use crate::transport::handshake::{Refusal, RefusalCode};
 use crate::transport::peer::peers::Peers;
 use crate::transport::tls::certificate::Rights;
-use crate::transport::wire::{Kind, WireError};
+use crate::transport::wire::{FrameKind, WireError};
 
 /// The clients that are connected.
 #[derive(Default)]
-pub(in crate::transport) struct Clients {
+pub(in crate::transport) struct ServedClients {
     /// The number of the last connection.
     count: Cell<u64>,
-    connected: RefCell<BTreeMap<u64, Rc<Client>>>,
+    connected: RefCell<BTreeMap<u64, Rc<ServedClient>>>,
     /// Clients with answers to write at the end of this round.
-    touched: RefCell<Vec<Rc<Client>>>,
+    touched: RefCell<Vec<Rc<ServedClient>>>,
     /// Notified when a client has disconnected.
     disconnected: Notify,
     /// Whether all clients were asked to connect to other nodes, and new ones are refused.
@@ -38,7 +38,7 @@ pub(in crate::transport) struct Clients {
 }
 
 /// One client's connection.
-struct Client {
+struct ServedClient {
     number: u64,
     /// `None` for a client on the Unix socket.
     source: Option<IpAddr>,
@@ -58,13 +58,13 @@ struct Client {
     /// Whether the node is reading from it. Only then does its silence count.
     is_reading: Cell<bool>,
     /// Why the connection must end, once that is decided.
-    end_reason: RefCell<Option<End>>,
+    end_reason: RefCell<Option<ClientEnd>>,
     ended: Notify,
 }
 
 /// Why a client's connection ends.
 #[derive(Clone, Debug)]
-enum End {
+enum ClientEnd {
     /// The connection broke, or the client is silent.
     Over(String),
     /// The node refuses the client, and sends the reason.
@@ -73,13 +73,13 @@ enum End {
     Parting,
 }
 
-impl From<io::Error> for End {
+impl From<io::Error> for ClientEnd {
     fn from(error: io::Error) -> Self {
         Self::Over(format!("the connection broke: {error}"))
     }
 }
 
-impl From<WireError> for End {
+impl From<WireError> for ClientEnd {
     fn from(error: WireError) -> Self {
         Self::Refused(Refusal::new(RefusalCode::Malformed, error.to_string()))
     }
@@ -89,7 +89,7 @@ impl From<WireError> for End {
 pub(in crate::transport) fn admit(
     peers: &Rc<Peers>,
     handshake: Handshake,
-    stream: crate::transport::tls::stream::Stream,
+    stream: crate::transport::tls::stream::MaybeTlsStream,
     from: SocketAddr,
 ) {
     // A socket that cannot be configured is closed already.
@@ -99,12 +99,12 @@ pub(in crate::transport) fn admit(
     }
 }
 
-/// Serves a client after its handshake. `source` and `address` are those of [`Client`].
+/// Serves a client after its handshake. `source` and `address` are those of [`ServedClient`].
 pub(in crate::transport) fn serve(
     peers: &Rc<Peers>,
     version: u8,
     rights: Rights,
-    stream: impl Stream + 'static,
+    stream: impl ClientStream + 'static,
     source: Option<IpAddr>,
     address: String,
 ) {
@@ -113,23 +113,23 @@ pub(in crate::transport) fn serve(
     }
     let number = peers.clients.count.get() + 1;
     peers.clients.count.set(number);
-    let client = Rc::new(Client {
+    let client = Rc::new(ServedClient {
         number,
         source,
         address,
         may_write: rights.write,
-        duplex: RefCell::new(Duplex::new(stream, version, Kind::ClientAnswer)),
+        duplex: RefCell::new(Duplex::new(stream, version, FrameKind::ClientAnswer)),
         has_backlog: Notify::new(),
         proposals: Cell::new(0),
         calls: RefCell::default(),
         answered: Notify::new(),
         received_at: Cell::new(Instant::now()),
         is_reading: Cell::new(true),
-        end_reason: RefCell::new(peers.clients.refusal(peers, source).map(End::Refused)),
+        end_reason: RefCell::new(peers.clients.refusal(peers, source).map(ClientEnd::Refused)),
         ended: Notify::new(),
     });
     match &*client.end_reason.borrow() {
-        Some(End::Refused(refusal)) => peers.refused_client(source, refusal),
+        Some(ClientEnd::Refused(refusal)) => peers.refused_client(source, refusal),
         _ => {
             tracing::debug!(node = peers.me, client = number, "a client is connected");
             peers.clients.connected.borrow_mut().insert(number, Rc::clone(&client));
@@ -138,7 +138,7 @@ pub(in crate::transport) fn serve(
     peers.tasks.spawn(client.run(Rc::clone(peers)));
 }
 
-impl Clients {
+impl ServedClients {
     pub fn may_write(&self, connection: u64) -> bool {
         self.connected.borrow().get(&connection).is_some_and(|client| client.may_write)
     }
@@ -206,7 +206,7 @@ impl Clients {
 
     pub fn refuse(&self, connection: u64, refusal: Refusal) {
         if let Some(client) = self.connected.borrow().get(&connection) {
-            client.end(End::Refused(refusal));
+            client.end(ClientEnd::Refused(refusal));
         }
     }
 
@@ -227,7 +227,7 @@ impl Clients {
     pub async fn disconnect(&self, peers: &Peers) {
         self.redirect(peers);
         for client in self.connected.borrow().values() {
-            client.end(End::Parting);
+            client.end(ClientEnd::Parting);
         }
         while !self.connected.borrow().is_empty() {
             // No other task runs between the check and the wait: all run on this thread.
@@ -248,7 +248,7 @@ impl Clients {
     }
 }
 
-impl Client {
+impl ServedClient {
     /// Counts an answer. Returns `false` if the client has cancelled the call.
     fn count_answer(&self, answer: &Reply<'_>) -> bool {
         let is_awaited = match answer {
@@ -291,14 +291,14 @@ impl Client {
                     let limit = "client_backlog_bytes";
                     tracing::warn!(node = peers.me, client = self.number, limit, "cut off a client: {reason}");
                 }
-                self.end(End::Over(reason));
+                self.end(ClientEnd::Over(reason));
             }
             Ok(false) => self.has_backlog.notify_one(),
             Err(error) => self.end(error.into()),
         }
     }
 
-    fn end(&self, end: End) {
+    fn end(&self, end: ClientEnd) {
         self.end_reason.borrow_mut().get_or_insert(end);
         self.ended.notify_one();
     }
@@ -312,31 +312,31 @@ impl Client {
             end = self.watch_silence(&peers) => end,
         };
         let reason = match &end {
-            End::Over(reason) => reason.clone(),
-            End::Refused(refusal) => refusal.reason.clone(),
-            End::Parting => "this node closes".to_owned(),
+            ClientEnd::Over(reason) => reason.clone(),
+            ClientEnd::Refused(refusal) => refusal.reason.clone(),
+            ClientEnd::Parting => "this node closes".to_owned(),
         };
-        let was_served = !matches!(end, End::Parting) && peers.clients.remove(self.number);
+        let was_served = !matches!(end, ClientEnd::Parting) && peers.clients.remove(self.number);
         if was_served {
             tracing::debug!(node = peers.me, client = self.number, %reason, "a client has disconnected");
-            peers.events.push(crate::transport::Event::ClientLeft { connection: self.number }, 0);
+            peers.events.push(crate::transport::NetworkEvent::ClientLeft { connection: self.number }, 0);
         }
-        if let End::Refused(refusal) = &end {
+        if let ClientEnd::Refused(refusal) = &end {
             if was_served {
                 peers.refused_client(self.source, refusal);
             }
             self.duplex.borrow_mut().refuse(refusal);
         }
-        if !matches!(end, End::Over(_)) {
+        if !matches!(end, ClientEnd::Over(_)) {
             // A client that does not read the frames in time does not get the reason.
             let _ = timeout(peers.options.handshake_timeout, self.send_last_frames()).await;
         }
-        if matches!(end, End::Parting) {
+        if matches!(end, ClientEnd::Parting) {
             peers.clients.remove(self.number);
         }
     }
 
-    async fn wait_for_end(&self) -> End {
+    async fn wait_for_end(&self) -> ClientEnd {
         loop {
             if let Some(end) = self.end_reason.borrow().clone() {
                 return end;
@@ -350,7 +350,7 @@ impl Client {
         poll_fn(|context| self.duplex.borrow_mut().poll_linger(context)).await
     }
 
-    async fn write(&self) -> End {
+    async fn write(&self) -> ClientEnd {
         loop {
             self.has_backlog.notified().await;
             loop {
@@ -369,7 +369,7 @@ impl Client {
     }
 
     /// Returns when nothing has arrived for too long.
-    async fn watch_silence(&self, peers: &Peers) -> End {
+    async fn watch_silence(&self, peers: &Peers) -> ClientEnd {
         let limit = peers.options.client_silence_timeout;
         while self.received_at.get().elapsed() < limit {
             sleep_until(self.received_at.get() + limit).await;
@@ -378,17 +378,17 @@ impl Client {
             }
         }
         peers.limits.reached(Limit::ClientSilence);
-        End::Over(format!("nothing came from it for {limit:?} (client_silence)"))
+        ClientEnd::Over(format!("nothing came from it for {limit:?} (client_silence)"))
     }
 
-    async fn read(&self, peers: &Peers) -> End {
+    async fn read(&self, peers: &Peers) -> ClientEnd {
         loop {
             self.is_reading.set(false);
             self.room(peers).await;
             self.received_at.set(Instant::now());
             self.is_reading.set(true);
             match poll_fn(|context| self.duplex.borrow_mut().poll_read(context)).await {
-                Ok(0) => return End::Over("it closed the connection".into()),
+                Ok(0) => return ClientEnd::Over("it closed the connection".into()),
                 Ok(_) => {}
                 Err(error) => return error.into(),
             }
@@ -412,7 +412,7 @@ impl Client {
         peers.events.room(peers.options.unread_bytes_max).await;
     }
 
-    fn take(&self, peers: &Peers) -> Result<(), End> {
+    fn take(&self, peers: &Peers) -> Result<(), ClientEnd> {
         let limit = peers.options.client_frame_bytes_max;
         let count = |error: &WireError| {
             if error.is_of_size() {
@@ -423,15 +423,17 @@ impl Client {
         let mut duplex = self.duplex.borrow_mut();
         while let Some((header, body)) = duplex.next_frame(limit).inspect_err(count)? {
             match header.kind {
-                Kind::ClientRequest => self.check(body, limit).inspect_err(count)?,
-                Kind::Goodbye | Kind::Refuse => return Err(End::Over("it has closed the connection".into())),
+                FrameKind::ClientRequest => self.check(body, limit).inspect_err(count)?,
+                FrameKind::Goodbye | FrameKind::Refuse => {
+                    return Err(ClientEnd::Over("it has closed the connection".into()))
+                }
                 other => return Err(WireError::Unexpected(other).into()),
             }
             requests.append(body);
         }
         if !requests.is_empty() {
             let bytes = requests.len();
-            peers.events.push(crate::transport::Event::Client { connection: self.number, requests }, bytes);
+            peers.events.push(crate::transport::NetworkEvent::Client { connection: self.number, requests }, bytes);
         }
         Ok(())
     }
@@ -445,9 +447,9 @@ impl Client {
                 return Err(WireError::TooHeavy { limit: weight_max });
             }
             match request? {
-                Request::Propose { .. } => self.proposals.set(self.proposals.get() + 1),
-                Request::Ask { call, .. } => drop(calls.insert(call)),
-                Request::Cancel { call } => drop(calls.remove(&call)),
+                ClientRequest::Propose { .. } => self.proposals.set(self.proposals.get() + 1),
+                ClientRequest::Ask { call, .. } => drop(calls.insert(call)),
+                ClientRequest::Cancel { call } => drop(calls.remove(&call)),
                 _ => {}
             }
         }

@@ -15,9 +15,9 @@ use crate::engine::NodeId;
 use crate::transport::peer::peers::Peers;
 use crate::transport::tls::certificate::{check_name, Rights};
 use crate::transport::tls::secure::{self, TlsHandshakeError};
-use crate::transport::tls::stream::{send, Stream};
+use crate::transport::tls::stream::{send, MaybeTlsStream};
 use crate::transport::wire::frames::{read_handshake, FrameError};
-use crate::transport::wire::{Kind, WireError, HEADER_LEN};
+use crate::transport::wire::{FrameKind, WireError, HEADER_LEN};
 
 /// How long a refused dialer has to read the reason before the connection is closed.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -71,7 +71,7 @@ pub(in crate::transport) async fn dial(
     peer: NodeId,
     role: Role,
     address: &str,
-) -> Result<(Handshake, Stream), HandshakeError> {
+) -> Result<(Handshake, MaybeTlsStream), HandshakeError> {
     let failed = |error| match error {
         TlsHandshakeError::ByUs(refusal) => HandshakeError::ByUs { peer, refusal },
         TlsHandshakeError::ByThem(refusal) => HandshakeError::ByThem { peer, refusal },
@@ -79,7 +79,7 @@ pub(in crate::transport) async fn dial(
     };
     let mut stream = match &peers.options.tls {
         Some(tls) => secure::dial(peers, tls, socket, address).await.map_err(failed)?,
-        None => Stream::Plain(socket),
+        None => MaybeTlsStream::Plain(socket),
     };
     match dial_over(&mut stream, peers, peer, role).await {
         Ok(handshake) => Ok((handshake, stream)),
@@ -94,13 +94,18 @@ pub(in crate::transport) async fn dial(
     }
 }
 
-async fn dial_over(stream: &mut Stream, peers: &Peers, peer: NodeId, role: Role) -> Result<Handshake, HandshakeError> {
+async fn dial_over(
+    stream: &mut MaybeTlsStream,
+    peers: &Peers,
+    peer: NodeId,
+    role: Role,
+) -> Result<Handshake, HandshakeError> {
     let refused = |refusal| HandshakeError::ByUs { peer, refusal };
     let rights = secure::rights(peers, stream).map_err(refused)?;
     // A certificate that is only for clients or tools must not answer as a node.
     rights.check(Role::Peer, &format!("the certificate of node {peer}")).map_err(refused)?;
     let ours = Hello { role, speaks_every_ms: peers.options.speaks_every_ms(), ..peers.gate.hello(peer) };
-    send(stream, &encode_offer(Kind::Hello, &HandshakeOffer::new(ours.clone()))?).await?;
+    send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(ours.clone()))?).await?;
     let (kind, body) = read_handshake(stream).await?;
     let offer = decode_answer(kind, &body)?.map_err(|refusal| HandshakeError::ByThem { peer, refusal })?;
     check_dialled(peer, &offer.hello).map_err(refused)?;
@@ -113,7 +118,7 @@ async fn dial_over(stream: &mut Stream, peers: &Peers, peer: NodeId, role: Role)
 pub(in crate::transport) async fn answer(
     peers: &Peers,
     mut socket: TcpStream,
-) -> Result<(Handshake, Stream), HandshakeError> {
+) -> Result<(Handshake, MaybeTlsStream), HandshakeError> {
     let mut front = [0; HEADER_LEN];
     socket.read_exact(&mut front).await?;
     let mut stream = match &peers.options.tls {
@@ -124,16 +129,16 @@ pub(in crate::transport) async fn answer(
         }
         None if secure::is_tls(&front) => {
             socket.write_all(&secure::NO_TLS_HERE).await?;
-            linger(&mut Stream::Plain(socket)).await;
+            linger(&mut MaybeTlsStream::Plain(socket)).await;
             return Err(HandshakeError::Encrypted);
         }
-        _ => Stream::Plain(socket),
+        _ => MaybeTlsStream::Plain(socket),
     };
     let handshake = answer_over(&mut stream, &front, peers).await?;
     Ok((handshake, stream))
 }
 
-async fn answer_over(stream: &mut Stream, front: &[u8], peers: &Peers) -> Result<Handshake, HandshakeError> {
+async fn answer_over(stream: &mut MaybeTlsStream, front: &[u8], peers: &Peers) -> Result<Handshake, HandshakeError> {
     let gate = &*peers.gate;
     let offer = match read_hello(stream, front).await {
         Err(HandshakeError::Wire(error)) => {
@@ -167,11 +172,13 @@ async fn answer_over(stream: &mut Stream, front: &[u8], peers: &Peers) -> Result
             return Err(refused(refusal));
         }
     };
-    send(stream, &encode_offer(Kind::Welcome, &HandshakeOffer::new(ours()))?).await?;
+    send(stream, &encode_offer(FrameKind::Welcome, &HandshakeOffer::new(ours()))?).await?;
     match read_handshake(stream).await? {
-        (Kind::Confirm, _) => {}
-        (Kind::Refuse, body) if role.is_tool() => return Err(refused(decode_refusal(&body)?)),
-        (Kind::Refuse, body) => return Err(HandshakeError::ByThem { peer: from, refusal: decode_refusal(&body)? }),
+        (FrameKind::Confirm, _) => {}
+        (FrameKind::Refuse, body) if role.is_tool() => return Err(refused(decode_refusal(&body)?)),
+        (FrameKind::Refuse, body) => {
+            return Err(HandshakeError::ByThem { peer: from, refusal: decode_refusal(&body)? })
+        }
         (other, _) => return Err(WireError::Unexpected(other).into()),
     }
     // Checked again, because the peer may have been removed during the handshake.
@@ -189,7 +196,7 @@ async fn answer_over(stream: &mut Stream, front: &[u8], peers: &Peers) -> Result
 /// Checks whether the dialer's certificate allows what the dialer claims to be. It must allow the dialer's role. A
 /// node's certificate must also be for one of the hosts at which this node dials that node. If this node knows no
 /// address of it, because it is new or no member, the certificate must be for the host that the dialer advertises.
-fn check_certificate(stream: &Stream, hello: &Hello, peers: &Peers) -> Result<Rights, Refusal> {
+fn check_certificate(stream: &MaybeTlsStream, hello: &Hello, peers: &Peers) -> Result<Rights, Refusal> {
     let rights = secure::rights(peers, stream)?;
     let owner = match hello.role {
         Role::Peer | Role::Snapshot => format!("the certificate of node {}", hello.from),
@@ -255,17 +262,17 @@ pub(in crate::transport) fn check_tool(
     Ok(version)
 }
 
-async fn read_hello(stream: &mut Stream, front: &[u8]) -> Result<HandshakeOffer, HandshakeError> {
+async fn read_hello(stream: &mut MaybeTlsStream, front: &[u8]) -> Result<HandshakeOffer, HandshakeError> {
     match read_handshake(&mut front.chain(stream)).await? {
-        (Kind::Hello, body) => Ok(decode_offer(Kind::Hello, &body)?),
+        (FrameKind::Hello, body) => Ok(decode_offer(FrameKind::Hello, &body)?),
         // The dialer refuses this node.
-        (Kind::Refuse, body) => Err(TlsHandshakeError::ByThem(decode_refusal(&body)?).into()),
+        (FrameKind::Refuse, body) => Err(TlsHandshakeError::ByThem(decode_refusal(&body)?).into()),
         (other, _) => Err(WireError::Unexpected(other).into()),
     }
 }
 
 /// Sends a refusal, and waits until the other side has read it.
-pub(in crate::transport) async fn send_refusal(stream: &mut Stream, refusal: &Refusal) {
+pub(in crate::transport) async fn send_refusal(stream: &mut MaybeTlsStream, refusal: &Refusal) {
     // If the other side does not read, the connection is closed without the reason.
     let sent = tokio::time::timeout(LINGER_TIMEOUT, send(stream, &encode_refusal(refusal))).await;
     if matches!(sent, Ok(Ok(()))) {
@@ -275,7 +282,7 @@ pub(in crate::transport) async fn send_refusal(stream: &mut Stream, refusal: &Re
 
 /// Waits until the other side has closed. If there is unread input, closing first would reset the connection, and the
 /// other side might lose the last frame.
-pub(in crate::transport) async fn linger(stream: &mut Stream) {
+pub(in crate::transport) async fn linger(stream: &mut MaybeTlsStream) {
     let until_closed = async {
         stream.shutdown().await?;
         let mut ignored = [0; 1024];

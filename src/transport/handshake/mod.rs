@@ -13,7 +13,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use super::wire::{
-    cut, frame, printable, put_each, put_string, put_words, Fields, Kind, WireError, HANDSHAKE_BYTES_MAX,
+    cut, frame, printable, put_each, put_string, put_words, Fields, FrameKind, WireError, HANDSHAKE_BYTES_MAX,
     HANDSHAKE_FORMAT, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
 };
 use crate::engine::NodeId;
@@ -276,7 +276,7 @@ impl HandshakeOffer {
 ///
 /// # Errors
 /// It is larger than a handshake may be.
-pub fn encode_offer(kind: Kind, offer: &HandshakeOffer) -> Result<Vec<u8>, WireError> {
+pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, WireError> {
     let hello = &offer.hello;
     frame(HANDSHAKE_FORMAT, kind, 0, HANDSHAKE_BYTES_MAX, |buffer| {
         buffer.extend_from_slice(&[offer.version_min, offer.version_max, hello.role as u8]);
@@ -298,14 +298,14 @@ pub fn encode_offer(kind: Kind, offer: &HandshakeOffer) -> Result<Vec<u8>, WireE
 /// Encodes a whole Confirm frame.
 pub fn encode_confirm() -> Vec<u8> {
     // An empty frame always fits.
-    frame(HANDSHAKE_FORMAT, Kind::Confirm, 0, 0, |_| {}).unwrap_or_default()
+    frame(HANDSHAKE_FORMAT, FrameKind::Confirm, 0, 0, |_| {}).unwrap_or_default()
 }
 
 /// Reads the body of a Hello or Welcome frame. Ignores bytes after the known fields, which are from newer builds.
 ///
 /// # Errors
 /// Fields are missing or damaged.
-pub fn decode_offer(kind: Kind, body: &[u8]) -> Result<HandshakeOffer, WireError> {
+pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, WireError> {
     let read = || {
         let mut fields = Fields { rest: body };
         let (version_min, version_max, role) = (fields.u8()?, fields.u8()?, fields.u8()?);
@@ -341,7 +341,7 @@ pub fn decode_offer(kind: Kind, body: &[u8]) -> Result<HandshakeOffer, WireError
 
 /// Encodes a whole Refuse frame. A long reason is cut.
 pub fn encode_refusal(refusal: &Refusal) -> Vec<u8> {
-    let frame = frame(HANDSHAKE_FORMAT, Kind::Refuse, 0, HANDSHAKE_BYTES_MAX, |buffer| {
+    let frame = frame(HANDSHAKE_FORMAT, FrameKind::Refuse, 0, HANDSHAKE_BYTES_MAX, |buffer| {
         buffer.extend_from_slice(&refusal.code.number().to_le_bytes());
         put_string(buffer, cut(&refusal.reason).as_bytes());
     });
@@ -359,17 +359,18 @@ pub fn decode_refusal(body: &[u8]) -> Result<Refusal, WireError> {
         let code = RefusalCode::from_number(fields.u16()?);
         Some(Refusal { code, reason: printable(fields.text()?) })
     };
-    read().ok_or_else(|| WireError::Body { kind: Kind::Refuse, problem: "its fields do not fit its length".into() })
+    read()
+        .ok_or_else(|| WireError::Body { kind: FrameKind::Refuse, problem: "its fields do not fit its length".into() })
 }
 
 /// Reads the answer to a Hello: the acceptor's offer, or its refusal.
 ///
 /// # Errors
 /// It is neither, or damaged.
-pub fn decode_answer(kind: Kind, body: &[u8]) -> Result<Result<HandshakeOffer, Refusal>, WireError> {
+pub fn decode_answer(kind: FrameKind, body: &[u8]) -> Result<Result<HandshakeOffer, Refusal>, WireError> {
     match kind {
-        Kind::Welcome => decode_offer(kind, body).map(Ok),
-        Kind::Refuse => decode_refusal(body).map(Err),
+        FrameKind::Welcome => decode_offer(kind, body).map(Ok),
+        FrameKind::Refuse => decode_refusal(body).map(Err),
         other => Err(WireError::Unexpected(other)),
     }
 }
@@ -474,15 +475,15 @@ mod tests {
         #[test]
         fn offers_survive_the_round_trip(hello in hello(), more in any::<Vec<u8>>()) {
             let offer = HandshakeOffer::new(hello);
-            let frame = encode_offer(Kind::Hello, &offer).map_err(|e| TestCaseError::fail(e.to_string()))?;
+            let frame = encode_offer(FrameKind::Hello, &offer).map_err(|e| TestCaseError::fail(e.to_string()))?;
             let header = Header::decode(&frame, HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX);
-            prop_assert_eq!(header, Ok(Some(Header { body_len: frame.len() - HEADER_LEN, kind: Kind::Hello, group: 0 })));
+            prop_assert_eq!(header, Ok(Some(Header { body_len: frame.len() - HEADER_LEN, kind: FrameKind::Hello, group: 0 })));
             let mut body = frame[HEADER_LEN..].to_vec();
-            prop_assert_eq!(decode_offer(Kind::Hello, &body), Ok(offer.clone()));
+            prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             // A newer build adds fields at the end, and older ones lack the last.
             let mut older = body[..body.len() - 13 - 20].to_vec();
             body.extend(more);
-            prop_assert_eq!(decode_offer(Kind::Hello, &body), Ok(offer.clone()));
+            prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             let hello = Hello {
                 speaks_every_ms: 0,
                 max_entry_bytes: 0,
@@ -490,10 +491,10 @@ mod tests {
                 found_batches: Vec::new(),
                 ..offer.hello.clone()
             };
-            prop_assert_eq!(decode_offer(Kind::Hello, &older), Ok(HandshakeOffer { hello: hello.clone(), ..offer }));
+            prop_assert_eq!(decode_offer(FrameKind::Hello, &older), Ok(HandshakeOffer { hello: hello.clone(), ..offer }));
             older.truncate(older.len() - 4 - 8 * offer.hello.earlier.len());
             let hello = Hello { earlier: Vec::new(), ..hello };
-            prop_assert_eq!(decode_offer(Kind::Hello, &older), Ok(HandshakeOffer { hello, ..offer }));
+            prop_assert_eq!(decode_offer(FrameKind::Hello, &older), Ok(HandshakeOffer { hello, ..offer }));
         }
 
         #[test]
@@ -505,7 +506,7 @@ mod tests {
 
         #[test]
         fn garbage_is_answered_with_a_value_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-            let _ = decode_offer(Kind::Welcome, &bytes);
+            let _ = decode_offer(FrameKind::Welcome, &bytes);
             let _ = decode_refusal(&bytes);
         }
     }
@@ -548,9 +549,9 @@ mod tests {
 
     #[test]
     fn a_role_of_a_newer_build_is_refused_for_what_it_is() {
-        let mut frame = encode_offer(Kind::Hello, &HandshakeOffer::new(one(1, 2))).unwrap();
+        let mut frame = encode_offer(FrameKind::Hello, &HandshakeOffer::new(one(1, 2))).unwrap();
         frame[HEADER_LEN + 2] = 9;
-        let error = decode_offer(Kind::Hello, &frame[HEADER_LEN..]).err().unwrap().to_string();
+        let error = decode_offer(FrameKind::Hello, &frame[HEADER_LEN..]).err().unwrap().to_string();
         assert!(error.contains("role 9") && error.contains("upgrade"), "{error}");
     }
 
@@ -573,6 +574,6 @@ mod tests {
     #[test]
     fn an_offer_that_is_too_large_is_not_sent() {
         let hello = Hello { formation: vec![0; HANDSHAKE_BYTES_MAX], ..one(1, 2) };
-        assert!(encode_offer(Kind::Hello, &HandshakeOffer::new(hello)).is_err());
+        assert!(encode_offer(FrameKind::Hello, &HandshakeOffer::new(hello)).is_err());
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::{Refusal, RefusalCode};
 use crate::engine::NodeId;
 use crate::transport::common::log_limiter::{LogLimiter, Occurrence};
-use crate::transport::events::Event;
+use crate::transport::events::NetworkEvent;
 use crate::transport::peer::peers::Peers;
 
 /// How many different messages about unauthenticated connections are logged in an interval.
@@ -62,7 +62,7 @@ impl Peers {
             true => tracing::info!(node = self.me, peer, %from, ?code, "{text}"),
             false => tracing::warn!(node = self.me, peer, %from, ?code, "{text}"),
         }
-        self.events.push(Event::Refused { peer, by_us, dialled: false, code, reason }, 0);
+        self.events.push(NetworkEvent::Refused { peer, by_us, dialled: false, code, reason }, 0);
     }
 
     /// Logs that an operator's tool was refused, or a new node that asks to join.
@@ -109,6 +109,6 @@ impl Peers {
             true => tracing::info!(node = self.me, peer, ?code, "{text}"),
             false => tracing::warn!(node = self.me, peer, ?code, "{text}"),
         }
-        self.events.push(Event::Refused { peer, by_us, dialled: true, code, reason }, 0);
+        self.events.push(NetworkEvent::Refused { peer, by_us, dialled: true, code, reason }, 0);
     }
 }

@@ -4,7 +4,7 @@ use raft::eraftpb::Message;
 
 use crate::engine::command::Command;
 use crate::engine::GroupId;
-use crate::transport::wire::{self, Kind, Rejected, Size, WireError, HEADER_LEN, PROTOCOL_VERSION};
+use crate::transport::wire::{self, FrameKind, Rejected, Size, WireError, HEADER_LEN, PROTOCOL_VERSION};
 
 /// The most weight ([`wire`]) of a frame with several items. Further items start another frame, so that the receiver
 /// can already handle the first.
@@ -27,7 +27,7 @@ pub struct FrameBatch {
 #[derive(Clone, Copy, Debug)]
 struct Open {
     start: usize,
-    kind: Kind,
+    kind: FrameKind,
     group: GroupId,
     weight: usize,
 }
@@ -44,7 +44,7 @@ impl FrameBatch {
     /// It is too large for a frame. The batch is unchanged.
     pub fn raft(&mut self, group: GroupId, message: &Message) -> Result<(), WireError> {
         let size = wire::size_of_message(message);
-        self.make_room(Kind::Raft, group, size)?;
+        self.make_room(FrameKind::Raft, group, size)?;
         wire::put_message(&mut self.bytes, message, size);
         Ok(())
     }
@@ -54,7 +54,7 @@ impl FrameBatch {
     /// # Errors
     /// It is too large for a frame. The batch is unchanged.
     pub fn propose(&mut self, group: GroupId, command: &Command) -> Result<(), WireError> {
-        self.make_room(Kind::Propose, group, wire::size_of_command(command))?;
+        self.make_room(FrameKind::Propose, group, wire::size_of_command(command))?;
         wire::put_command(&mut self.bytes, command);
         Ok(())
     }
@@ -64,7 +64,7 @@ impl FrameBatch {
     /// # Errors
     /// It is too large for a frame. The batch is unchanged.
     pub fn rejected(&mut self, group: GroupId, rejected: &Rejected) -> Result<(), WireError> {
-        self.add_frame(Kind::Rejected, group, |bytes| wire::put_rejected(bytes, rejected))
+        self.add_frame(FrameKind::Rejected, group, |bytes| wire::put_rejected(bytes, rejected))
     }
 
     /// Appends a Formation frame.
@@ -72,7 +72,7 @@ impl FrameBatch {
     /// # Errors
     /// It is too large for a frame. The batch is unchanged.
     pub fn formation(&mut self, body: &[u8]) -> Result<(), WireError> {
-        self.add_frame(Kind::Formation, 0, |bytes| bytes.extend_from_slice(body))
+        self.add_frame(FrameKind::Formation, 0, |bytes| bytes.extend_from_slice(body))
     }
 
     /// Appends a Dropped frame.
@@ -80,7 +80,7 @@ impl FrameBatch {
     /// # Errors
     /// It is too large for a frame. The batch is unchanged.
     pub fn dropped(&mut self, group: GroupId, reason: &str) -> Result<(), WireError> {
-        self.add_frame(Kind::Dropped, group, |bytes| wire::put_dropped(bytes, reason))
+        self.add_frame(FrameKind::Dropped, group, |bytes| wire::put_dropped(bytes, reason))
     }
 
     /// Appends a Durable frame.
@@ -88,7 +88,7 @@ impl FrameBatch {
     /// # Errors
     /// It is too large for a frame. The batch is unchanged.
     pub fn durable(&mut self, group: GroupId, index: u64) -> Result<(), WireError> {
-        self.add_frame(Kind::Durable, group, |bytes| bytes.extend_from_slice(&index.to_le_bytes()))
+        self.add_frame(FrameKind::Durable, group, |bytes| bytes.extend_from_slice(&index.to_le_bytes()))
     }
 
     /// Bytes that were added since the buffer was last taken or cleared.
@@ -124,7 +124,7 @@ impl FrameBatch {
         }
     }
 
-    fn make_room(&mut self, kind: Kind, group: GroupId, size: Size) -> Result<(), WireError> {
+    fn make_room(&mut self, kind: FrameKind, group: GroupId, size: Size) -> Result<(), WireError> {
         if size.weight > self.frame_bytes_max {
             return Err(WireError::TooHeavy { limit: self.frame_bytes_max });
         }
@@ -141,7 +141,7 @@ impl FrameBatch {
         Ok(())
     }
 
-    fn add_frame(&mut self, kind: Kind, group: GroupId, put: impl FnOnce(&mut Vec<u8>)) -> Result<(), WireError> {
+    fn add_frame(&mut self, kind: FrameKind, group: GroupId, put: impl FnOnce(&mut Vec<u8>)) -> Result<(), WireError> {
         let limit = self.frame_bytes_max;
         let bytes = self.close();
         let start = wire::begin(bytes, PROTOCOL_VERSION, kind, group);
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
     use crate::transport::wire::Header;
 
-    fn frames(batch: &mut FrameBatch) -> Vec<(Kind, GroupId, usize)> {
+    fn frames(batch: &mut FrameBatch) -> Vec<(FrameKind, GroupId, usize)> {
         let mut rest = &batch.close()[..];
         let mut frames = Vec::new();
         while let Some(header) = Header::decode(rest, PROTOCOL_VERSION, usize::MAX).unwrap() {
@@ -180,7 +180,7 @@ mod tests {
         batch.formation(b"abc").unwrap();
         batch.raft(1, &message).unwrap();
         let kinds: Vec<_> = frames(&mut batch).into_iter().map(|(kind, group, _)| (kind, group)).collect();
-        use Kind::{Formation, Propose, Raft, Rejected as Reject};
+        use FrameKind::{Formation, Propose, Raft, Rejected as Reject};
         assert_eq!(kinds, [(Raft, 1), (Raft, 2), (Propose, 2), (Reject, 2), (Formation, 0), (Raft, 1)]);
     }
 
@@ -204,6 +204,6 @@ mod tests {
         assert!(batch.formation(&[0; 1001]).is_err());
         batch.propose(1, &Command::new(b"after")).unwrap();
         let frames = frames(&mut batch);
-        assert!(frames.iter().all(|(kind, ..)| *kind == Kind::Propose), "{frames:?}");
+        assert!(frames.iter().all(|(kind, ..)| *kind == FrameKind::Propose), "{frames:?}");
     }
 }

@@ -15,14 +15,14 @@ use super::peers::Peers;
 use super::traffic::Traffic;
 use crate::engine::NodeId;
 use crate::measures::Limit;
-use crate::transport::events::Event;
+use crate::transport::events::NetworkEvent;
 use crate::transport::handshake::{decode_refusal, encode_refusal, Hello, Refusal, RefusalCode};
 use crate::transport::snapshots::frames::DIAL_REQUEST;
 use crate::transport::snapshots::receiver;
-use crate::transport::tls::session::Session;
+use crate::transport::tls::session::TlsSession;
 use crate::transport::wire::backlog::Backlog;
 use crate::transport::wire::read_buffer::ReadBuffer;
-use crate::transport::wire::{self, Header, Kind, WireError};
+use crate::transport::wire::{self, FrameKind, Header, WireError};
 
 /// The initial and minimal size of the read buffer.
 const READ_BYTES_MIN: usize = 64 << 10;
@@ -32,14 +32,14 @@ const WRITE_SLICE_BYTES: usize = 256 << 10;
 
 /// Why a connection ends.
 #[derive(Clone, Debug)]
-pub(in crate::transport) struct End {
+pub(in crate::transport) struct ConnectionEnd {
     /// One sentence.
     pub reason: String,
     /// Whether the peer has closed the connection with a Goodbye frame.
     pub clean: bool,
 }
 
-impl<T: Into<String>> From<T> for End {
+impl<T: Into<String>> From<T> for ConnectionEnd {
     fn from(reason: T) -> Self {
         Self { reason: reason.into(), clean: false }
     }
@@ -56,7 +56,7 @@ pub(in crate::transport) struct Connection {
     pub dialled: bool,
     write: OwnedWriteHalf,
     /// Encrypts the connection, if there is TLS.
-    session: Option<RefCell<Session>>,
+    session: Option<RefCell<TlsSession>>,
     backlog: RefCell<Backlog>,
     traffic: Rc<Traffic>,
     /// Detects that nothing arrives any more.
@@ -77,7 +77,7 @@ impl Connection {
         hello: Hello,
         dialled: bool,
         write: OwnedWriteHalf,
-        session: Option<Session>,
+        session: Option<TlsSession>,
         traffic: Rc<Traffic>,
     ) -> Self {
         Self {
@@ -127,7 +127,7 @@ impl Connection {
     pub fn send_goodbye(&self) {
         if !self.has_sent_goodbye.replace(true) {
             // This fails if the peer has closed first.
-            let _ = self.send_frame(Kind::Goodbye, &[]);
+            let _ = self.send_frame(FrameKind::Goodbye, &[]);
         }
     }
 
@@ -135,7 +135,7 @@ impl Connection {
     ///
     /// # Errors
     /// Why the connection has to be closed.
-    pub fn send_frame(&self, kind: Kind, body: &[u8]) -> Result<(), String> {
+    pub fn send_frame(&self, kind: FrameKind, body: &[u8]) -> Result<(), String> {
         self.send(&mut wire::short_frame(kind, 0, body), usize::MAX)
     }
 
@@ -221,7 +221,7 @@ impl Connection {
     pub async fn run_reader(self: Rc<Self>, version: u8, read: OwnedReadHalf, peers: Rc<Peers>) {
         let (connection, buffer, sealed) = (Rc::clone(&self), ReadBuffer::default(), Vec::new());
         let mut reader = Reader { connection, version, read, sealed, buffer };
-        let end: End = loop {
+        let end: ConnectionEnd = loop {
             if !peers.is_closing() {
                 peers.events.room(peers.options.unread_bytes_max).await;
             }
@@ -310,7 +310,7 @@ impl Reader {
         }
     }
 
-    fn handle_frames(&mut self, peers: &Rc<Peers>) -> Result<(), End> {
+    fn handle_frames(&mut self, peers: &Rc<Peers>) -> Result<(), ConnectionEnd> {
         let (connection, limit) = (&self.connection, peers.options.frame_bytes_max);
         let refuse = |error: WireError| connection.refuse(&error, peers);
         while let Some((header, body)) = self.buffer.next_frame(self.version, limit).map_err(refuse)? {
@@ -324,7 +324,7 @@ impl Reader {
 
 impl Connection {
     /// Sends a peer that breaks the protocol the reason why the connection ends.
-    fn refuse(&self, error: &WireError, peers: &Peers) -> End {
+    fn refuse(&self, error: &WireError, peers: &Peers) -> ConnectionEnd {
         if error.is_of_size() {
             peers.limits.reached(Limit::FrameBytes);
         }
@@ -335,11 +335,11 @@ impl Connection {
     }
 
     /// Handles one frame. If it ends the connection, returns the reason.
-    fn handle_frame(&self, header: Header, body: &[u8], peers: &Rc<Peers>) -> Result<Option<End>, WireError> {
+    fn handle_frame(&self, header: Header, body: &[u8], peers: &Rc<Peers>) -> Result<Option<ConnectionEnd>, WireError> {
         let from = self.peer;
         let weight_max = peers.options.frame_bytes_max;
         match header.kind {
-            Kind::Raft => {
+            FrameKind::Raft => {
                 let (mut messages, weight) = wire::decode_raft(body, weight_max)?;
                 let all = messages.len();
                 messages.retain(|message| message.from == from);
@@ -350,33 +350,37 @@ impl Connection {
                     peers.events.push_raft(from, header.group, messages, weight);
                 }
             }
-            Kind::Propose => {
+            FrameKind::Propose => {
                 let proposed = wire::decode_propose(body, weight_max)?;
                 if let Some(error) = proposed.unreadable {
                     peers.dropped(from, header.group, &format!("it forwarded a command that cannot be read: {error}"));
                 }
                 if !proposed.commands.is_empty() {
-                    let event = Event::Propose { from, group: header.group, commands: proposed.commands };
+                    let event = NetworkEvent::Propose { from, group: header.group, commands: proposed.commands };
                     peers.events.push(event, proposed.weight);
                 }
             }
-            Kind::Rejected => {
+            FrameKind::Rejected => {
                 let rejected = wire::decode_rejected(body)?;
-                peers.events.push(Event::Rejected { from, group: header.group, rejected }, body.len());
+                peers.events.push(NetworkEvent::Rejected { from, group: header.group, rejected }, body.len());
             }
-            Kind::Formation if body == DIAL_REQUEST => receiver::dial_sender(peers, from),
-            Kind::Formation => peers.events.push(Event::Formation { from, body: body.to_vec() }, body.len()),
-            Kind::Dropped => {
+            FrameKind::Formation if body == DIAL_REQUEST => receiver::dial_sender(peers, from),
+            FrameKind::Formation => {
+                peers.events.push(NetworkEvent::Formation { from, body: body.to_vec() }, body.len())
+            }
+            FrameKind::Dropped => {
                 let reason = wire::decode_dropped(body)?;
-                peers.events.push(Event::Dropped { from, group: header.group, reason }, body.len());
+                peers.events.push(NetworkEvent::Dropped { from, group: header.group, reason }, body.len());
             }
-            Kind::Durable => {
+            FrameKind::Durable => {
                 let index = wire::decode_durable(body)?;
-                peers.events.push(Event::Durable { from, group: header.group, index }, body.len());
+                peers.events.push(NetworkEvent::Durable { from, group: header.group, index }, body.len());
             }
-            Kind::Alive => self.traffic.set_wall_clock(wire::decode_alive(body)?, (peers.options.now)()),
-            Kind::Goodbye => return Ok(Some(End { reason: "the peer closed in good order".into(), clean: true })),
-            Kind::Refuse => {
+            FrameKind::Alive => self.traffic.set_wall_clock(wire::decode_alive(body)?, (peers.options.now)()),
+            FrameKind::Goodbye => {
+                return Ok(Some(ConnectionEnd { reason: "the peer closed in good order".into(), clean: true }))
+            }
+            FrameKind::Refuse => {
                 let refusal = decode_refusal(body)?;
                 peers.refused(from, false, &refusal);
                 return Ok(Some(format!("it refused this node: {refusal}").into()));

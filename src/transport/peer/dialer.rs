@@ -16,7 +16,7 @@ use crate::engine::NodeId;
 use crate::inherited;
 use crate::transport::handshake::io::{Handshake, HandshakeError};
 use crate::transport::handshake::{self, RefusalCode, Role};
-use crate::transport::tls::stream::Stream;
+use crate::transport::tls::stream::MaybeTlsStream;
 
 /// If an address has not answered for this long, the next one is tried as well. Outdated addresses often do not answer
 /// at all.
@@ -168,10 +168,10 @@ pub(in crate::transport) async fn reach(
     peers: &Peers,
     peer: NodeId,
     role: Role,
-) -> Result<(String, Handshake, Stream), Failures> {
+) -> Result<(String, Handshake, MaybeTlsStream), Failures> {
     let addresses = peers.addresses(peer).all();
     let (mut waiting, mut failures) = (addresses.iter(), Vec::new());
-    let mut pending = Vec::<Attempt<'_, (&String, Result<(Handshake, Stream), DialError>)>>::new();
+    let mut pending = Vec::<Attempt<'_, (&String, Result<(Handshake, MaybeTlsStream), DialError>)>>::new();
     loop {
         if let Some(address) = waiting.next() {
             pending.push(Box::pin(async move { (address, reach_at(peers, peer, role, address).await) }));
@@ -202,7 +202,12 @@ async fn first_of<T>(pending: &mut Vec<Attempt<'_, T>>) -> T {
 }
 
 /// Dials `peer` at `address` and completes the handshake.
-async fn reach_at(peers: &Peers, peer: NodeId, role: Role, address: &str) -> Result<(Handshake, Stream), DialError> {
+async fn reach_at(
+    peers: &Peers,
+    peer: NodeId,
+    role: Role,
+    address: &str,
+) -> Result<(Handshake, MaybeTlsStream), DialError> {
     let owned_address = || address.to_owned();
     let connect_timeout = peers.options.connect_timeout;
     let found = within(connect_timeout, peers.options.resolver.resolve(address))
@@ -225,7 +230,7 @@ async fn reach_endpoint(
     role: Role,
     address: &str,
     endpoint: SocketAddr,
-) -> Result<(Handshake, Stream), DialError> {
+) -> Result<(Handshake, MaybeTlsStream), DialError> {
     let owned_address = || address.to_owned();
     let socket = within(peers.options.connect_timeout, inherited::connect(endpoint)).await.map_err(|error| {
         if error.kind() == io::ErrorKind::ConnectionRefused {

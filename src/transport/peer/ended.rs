@@ -1,7 +1,7 @@
 //! Detects that a peer's process has ended, and not only its connection.
 //!
 //! Connections end for many reasons: a broken link, a proxy that closes them, a slow machine.
-//! [`Event::Ended`](crate::transport::Event::Ended) reports that the process has ended if no connection to it is left and one of
+//! [`NetworkEvent::Ended`](crate::transport::NetworkEvent::Ended) reports that the process has ended if no connection to it is left and one of
 //! these holds:
 //!
 //! - The peer has sent Goodbye, the frame with which a closing node ends its connections.

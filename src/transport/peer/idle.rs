@@ -2,7 +2,7 @@
 //!
 //! TCP detects a machine that is gone. It does not detect a suspended process, or a proxy, tunnel or sidecar that has
 //! stopped forwarding: their kernels still acknowledge data. So each node sends a frame on each connection to a peer in
-//! each interval of [`Options::speaks_every`](crate::transport::Options::speaks_every), whichever end dialled, and announces that
+//! each interval of [`NetworkOptions::speaks_every`](crate::transport::NetworkOptions::speaks_every), whichever end dialled, and announces that
 //! interval in its [`Hello`](crate::transport::Hello). A connection on which nothing arrives for [`ROUNDS_MAX`] intervals is
 //! closed, and the dialer makes a new one.
 //!
@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use super::connection::Connection;
 use super::peers::Peers;
 use crate::mutants::{self, Mutant};
-use crate::transport::wire::Kind;
+use crate::transport::wire::FrameKind;
 
 /// A connection is closed after this many intervals without a byte.
 const ROUNDS_MAX: u32 = 4;
@@ -90,7 +90,7 @@ fn keep_alive(connection: &Connection, round: Duration, wall_ns: u64) -> Result<
     }
     // Unsent frames serve as keepalive.
     match connection.unsent_bytes() {
-        0 => connection.send_frame(Kind::Alive, &wall_ns.to_le_bytes()),
+        0 => connection.send_frame(FrameKind::Alive, &wall_ns.to_le_bytes()),
         _ => Ok(()),
     }
 }

@@ -12,24 +12,24 @@ use tokio::time::Instant;
 
 use super::addresses::{Addresses, Source};
 use super::batch::FrameBatch;
-use super::connection::{Connection, End};
+use super::connection::{Connection, ConnectionEnd};
 use super::ended::PeerStart;
 use super::traffic::{PeerTraffic, Traffic};
 use crate::engine::{GroupId, NodeId};
 use crate::measures::{Limit, Limits};
 use crate::storage::snapshot::SnapshotStore;
 use crate::transport::admin::service::Tools;
-use crate::transport::client::service::Clients;
+use crate::transport::client::service::ServedClients;
 use crate::transport::common::sockets::configure;
 use crate::transport::common::tasks::Tasks;
-use crate::transport::events::{Event, Events};
+use crate::transport::events::{Events, NetworkEvent};
 use crate::transport::handshake::io::Handshake;
 use crate::transport::handshake::refusals::LogLimits;
 use crate::transport::handshake::Gate;
-use crate::transport::options::Options;
+use crate::transport::options::NetworkOptions;
 use crate::transport::snapshots::frames::DIAL_REQUEST;
-use crate::transport::snapshots::Snapshots;
-use crate::transport::tls::stream::Stream;
+use crate::transport::snapshots::SnapshotTransfers;
+use crate::transport::tls::stream::MaybeTlsStream;
 use crate::transport::wire::WireError;
 
 /// A batch of this size is sent before the driver's round ends.
@@ -39,12 +39,12 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 pub(in crate::transport) struct Peers {
     pub me: NodeId,
     pub gate: Rc<dyn Gate>,
-    pub options: Options,
+    pub options: NetworkOptions,
     pub events: Events,
     pub limits: Limits,
-    pub snapshots: Snapshots,
+    pub snapshots: SnapshotTransfers,
     pub tools: Tools,
-    pub clients: Clients,
+    pub clients: ServedClients,
     pub tasks: Tasks,
     pub log_limits: LogLimits,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
@@ -121,16 +121,16 @@ impl Peers {
     pub fn new(
         me: NodeId,
         gate: Rc<dyn Gate>,
-        options: Options,
+        options: NetworkOptions,
         events: Events,
         store: Arc<dyn SnapshotStore>,
     ) -> Self {
         Self {
             me,
             gate,
-            snapshots: Snapshots::new(store, &options),
+            snapshots: SnapshotTransfers::new(store, &options),
             tools: Tools::default(),
-            clients: Clients::default(),
+            clients: ServedClients::default(),
             tasks: Tasks::default(),
             log_limits: LogLimits::default(),
             options,
@@ -155,7 +155,7 @@ impl Peers {
     }
 
     /// Adds a connection whose handshake is complete. Returns `false` if it is outdated or closed.
-    pub fn admit(self: &Rc<Self>, handshake: Handshake, stream: Stream, dialled: bool) -> bool {
+    pub fn admit(self: &Rc<Self>, handshake: Handshake, stream: MaybeTlsStream, dialled: bool) -> bool {
         let Handshake { hello, version, .. } = handshake;
         let (id, boot) = (hello.from, hello.boot);
         if self.tasks.are_stopped() || configure(stream.socket(), self.options.silence_timeout).is_err() {
@@ -215,7 +215,7 @@ impl Peers {
             (Rc::clone(&peer.dial_now), has_ended)
         };
         if has_ended {
-            self.events.push(Event::Ended { peer: id }, 0);
+            self.events.push(NetworkEvent::Ended { peer: id }, 0);
         }
         match self.reach.get() {
             _ if !dialled => self.reach.set(Reach::IsDialled),
@@ -237,7 +237,7 @@ impl Peers {
     }
 
     /// Closes a connection and updates the route.
-    pub fn close(&self, connection: &Rc<Connection>, end: End) {
+    pub fn close(&self, connection: &Rc<Connection>, end: ConnectionEnd) {
         if !connection.close() {
             return;
         }
@@ -264,7 +264,7 @@ impl Peers {
             peer.route().is_none() && peer.start.take_if(|start| start.endpoint == Some(endpoint)).is_some()
         });
         if has_ended {
-            self.events.push(Event::Ended { peer: id }, 0);
+            self.events.push(NetworkEvent::Ended { peer: id }, 0);
         }
     }
 
@@ -277,7 +277,7 @@ impl Peers {
     }
 
     /// Reports to the driver if the route to `id` has changed.
-    fn reroute(&self, id: NodeId, end: &End) {
+    fn reroute(&self, id: NodeId, end: &ConnectionEnd) {
         let mut peers = self.peers.borrow_mut();
         let Some(peer) = peers.get_mut(&id) else { return };
         let route = peer.route().map(|route| (route.number, Rc::clone(&route.hello)));
@@ -288,19 +288,19 @@ impl Peers {
             (None, Some((connection, hello))) => {
                 peer.reported = Some(connection);
                 peer.connects += 1;
-                Some(Event::Up { peer: id, hello, connection })
+                Some(NetworkEvent::Up { peer: id, hello, connection })
             }
             (Some(reported), Some((connection, _))) => {
                 peer.reported = Some(connection);
                 let lost = !peer.connections().any(|other| other.number == reported);
-                Some(Event::Routed { peer: id, connection, lost })
+                Some(NetworkEvent::Routed { peer: id, connection, lost })
             }
             (Some(_), None) => {
                 peer.reported = None;
                 peer.batch.clear();
-                let End { reason, clean } = end.clone();
+                let ConnectionEnd { reason, clean } = end.clone();
                 has_ended = clean && peer.start.take().is_some();
-                Some(Event::Down { peer: id, reason, clean })
+                Some(NetworkEvent::Down { peer: id, reason, clean })
             }
         };
         if peer.addresses.first().is_none() && peer.route().is_none() {
@@ -312,7 +312,7 @@ impl Peers {
             self.events.push(event, 0);
         }
         if has_ended {
-            self.events.push(Event::Ended { peer: id }, 0);
+            self.events.push(NetworkEvent::Ended { peer: id }, 0);
         }
     }
 

@@ -17,7 +17,7 @@ use crate::engine::GroupId;
 use crate::storage::snapshot::SnapshotName;
 use crate::transport::wire::checked::{checked, checksum_ahead, put_checksum};
 use crate::transport::wire::{
-    self, decode_message, frame, put_string, short_frame, Fields, Kind, WireError, PROTOCOL_VERSION,
+    self, decode_message, frame, put_string, short_frame, Fields, FrameKind, WireError, PROTOCOL_VERSION,
 };
 
 /// The body of a Formation frame that asks the receiver of a snapshot to dial the sender
@@ -31,7 +31,7 @@ pub const BEGIN_BYTES_MAX: usize = 64 << 10;
 const BEGIN_WEIGHT_MAX: usize = 2 << 20;
 
 /// The most bytes of a file in one frame. A link that transfers this much within
-/// [`crate::transport::Options::silence_timeout`] is fast enough for snapshots.
+/// [`crate::transport::NetworkOptions::silence_timeout`] is fast enough for snapshots.
 pub const PIECE_BYTES_MAX: usize = 128 << 10;
 
 /// The length of the checksum and the offset, which precede the file's bytes in a SnapshotData frame.
@@ -80,7 +80,7 @@ impl Announced {
 /// # Errors
 /// The message is too large for it.
 pub fn encode_begin(group: GroupId, message: &Message) -> Result<Vec<u8>, WireError> {
-    frame(PROTOCOL_VERSION, Kind::SnapshotBegin, group, BEGIN_BYTES_MAX, |buffer| {
+    frame(PROTOCOL_VERSION, FrameKind::SnapshotBegin, group, BEGIN_BYTES_MAX, |buffer| {
         let checked = checksum_ahead(buffer);
         put_string(buffer, &message.encode_to_vec());
         put_checksum(buffer, checked);
@@ -92,7 +92,7 @@ pub fn encode_begin(group: GroupId, message: &Message) -> Result<Vec<u8>, WireEr
 /// # Errors
 /// It is damaged, or contradicts itself.
 pub fn decode_begin(group: GroupId, body: &[u8]) -> Result<Announced, WireError> {
-    let kind = Kind::SnapshotBegin;
+    let kind = FrameKind::SnapshotBegin;
     let damaged = |problem: String| WireError::Body { kind, problem };
     let mut fields = Fields { rest: checked(body).ok_or_else(|| damaged("its checksum does not fit".into()))? };
     let bytes = fields.string().ok_or_else(|| damaged("its fields do not fit its length".into()))?;
@@ -108,7 +108,7 @@ pub fn decode_begin(group: GroupId, body: &[u8]) -> Result<Announced, WireError>
 /// # Errors
 /// There are more than [`PIECE_BYTES_MAX`] bytes.
 pub fn encode_data(group: GroupId, offset: u64, bytes: &[u8]) -> Result<Vec<u8>, WireError> {
-    frame(PROTOCOL_VERSION, Kind::SnapshotData, group, PIECE_FRONT_LEN + PIECE_BYTES_MAX, |buffer| {
+    frame(PROTOCOL_VERSION, FrameKind::SnapshotData, group, PIECE_FRONT_LEN + PIECE_BYTES_MAX, |buffer| {
         buffer.reserve_exact(PIECE_FRONT_LEN + bytes.len());
         let checked = checksum_ahead(buffer);
         buffer.extend_from_slice(&offset.to_le_bytes());
@@ -122,7 +122,7 @@ pub fn encode_data(group: GroupId, offset: u64, bytes: &[u8]) -> Result<Vec<u8>,
 /// # Errors
 /// It is damaged or empty.
 pub fn decode_data(body: &[u8]) -> Result<(u64, &[u8]), WireError> {
-    let damaged = |problem: &str| WireError::Body { kind: Kind::SnapshotData, problem: problem.into() };
+    let damaged = |problem: &str| WireError::Body { kind: FrameKind::SnapshotData, problem: problem.into() };
     let mut fields = Fields { rest: checked(body).ok_or_else(|| damaged("its checksum does not fit"))? };
     let offset = fields.u64().ok_or_else(|| damaged("it is shorter than an offset"))?;
     if fields.rest.is_empty() {
@@ -133,7 +133,7 @@ pub fn decode_data(body: &[u8]) -> Result<(u64, &[u8]), WireError> {
 
 /// Encodes a whole SnapshotOffset frame.
 pub fn encode_offset(group: GroupId, offset: u64) -> Vec<u8> {
-    short_frame(Kind::SnapshotOffset, group, &offset.to_le_bytes())
+    short_frame(FrameKind::SnapshotOffset, group, &offset.to_le_bytes())
 }
 
 /// Reads the body of a SnapshotOffset frame.
@@ -142,17 +142,20 @@ pub fn encode_offset(group: GroupId, offset: u64) -> Vec<u8> {
 /// The body is damaged.
 pub fn decode_offset(body: &[u8]) -> Result<u64, WireError> {
     let offset = Fields { rest: body }.u64();
-    offset.ok_or_else(|| WireError::Body { kind: Kind::SnapshotOffset, problem: "it is shorter than an offset".into() })
+    offset.ok_or_else(|| WireError::Body {
+        kind: FrameKind::SnapshotOffset,
+        problem: "it is shorter than an offset".into(),
+    })
 }
 
 /// Encodes a whole SnapshotWait frame.
 pub fn encode_wait(group: GroupId) -> Vec<u8> {
-    short_frame(Kind::SnapshotWait, group, &[])
+    short_frame(FrameKind::SnapshotWait, group, &[])
 }
 
 /// Encodes a whole SnapshotDone frame.
 pub fn encode_done(group: GroupId) -> Vec<u8> {
-    short_frame(Kind::SnapshotDone, group, &[])
+    short_frame(FrameKind::SnapshotDone, group, &[])
 }
 
 #[cfg(test)]
@@ -172,7 +175,7 @@ mod tests {
 
     const NAME: SnapshotName = SnapshotName { group: 1, index: 70, term: 3, bytes: 1000, checksum: 5 };
 
-    fn body(frame: &[u8], kind: Kind, group: GroupId) -> &[u8] {
+    fn body(frame: &[u8], kind: FrameKind, group: GroupId) -> &[u8] {
         let header = Header::decode(frame, PROTOCOL_VERSION, usize::MAX).unwrap().unwrap();
         assert_eq!(header, Header { body_len: frame.len() - HEADER_LEN, kind, group });
         &frame[HEADER_LEN..]
@@ -186,13 +189,13 @@ mod tests {
         ) {
             let name = SnapshotName { group, index: index.max(1), term, bytes: size, checksum };
             let frame = encode_begin(group, &announced(name)).unwrap();
-            let read = decode_begin(group, body(&frame, Kind::SnapshotBegin, group)).unwrap();
+            let read = decode_begin(group, body(&frame, FrameKind::SnapshotBegin, group)).unwrap();
             prop_assert_eq!(read, Announced { message: announced(name), name });
             let frame = encode_data(group, offset, &bytes).unwrap();
-            prop_assert_eq!(decode_data(body(&frame, Kind::SnapshotData, group)), Ok((offset, bytes.as_slice())));
-            prop_assert_eq!(decode_offset(body(&encode_offset(group, offset), Kind::SnapshotOffset, group)), Ok(offset));
-            prop_assert!(body(&encode_wait(group), Kind::SnapshotWait, group).is_empty());
-            prop_assert!(body(&encode_done(group), Kind::SnapshotDone, group).is_empty());
+            prop_assert_eq!(decode_data(body(&frame, FrameKind::SnapshotData, group)), Ok((offset, bytes.as_slice())));
+            prop_assert_eq!(decode_offset(body(&encode_offset(group, offset), FrameKind::SnapshotOffset, group)), Ok(offset));
+            prop_assert!(body(&encode_wait(group), FrameKind::SnapshotWait, group).is_empty());
+            prop_assert!(body(&encode_done(group), FrameKind::SnapshotDone, group).is_empty());
         }
 
         #[test]

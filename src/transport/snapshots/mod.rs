@@ -40,22 +40,22 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep_until, Instant};
 
 use self::rate::Rate;
-use super::events::Event;
+use super::events::NetworkEvent;
 use super::handshake::{Refusal, RefusalCode};
-use super::options::Options;
+use super::options::NetworkOptions;
 use super::peer::peers::Peers;
 use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
 #[cfg(doc)]
 use crate::transport::snapshots::frames::DIAL_REQUEST;
 use crate::transport::snapshots::frames::{Announced, PIECE_BYTES_MAX};
-use crate::transport::tls::stream::Stream;
+use crate::transport::tls::stream::MaybeTlsStream;
 
 /// At least this many pieces are sent in a second. A slow sender sends small ones, so that it does not count as silent.
 const PIECES_PER_S_MIN: u64 = 16;
 
 /// How many snapshots of groups besides the first one are sent to one peer at a time. A receiver accepts a few
-/// connections from each peer, and closes the oldest if there are more ([`Options::inbound_per_peer_max`]).
+/// connections from each peer, and closes the oldest if there are more ([`NetworkOptions::inbound_per_peer_max`]).
 const TRANSFERS_PER_PEER: usize = 2;
 
 /// The progress of a snapshot's transfer.
@@ -70,10 +70,10 @@ pub struct Progress {
 }
 
 /// A connection for a snapshot, with its protocol version.
-pub(super) type VersionedStream = (u8, Stream);
+pub(super) type VersionedStream = (u8, MaybeTlsStream);
 
 /// The transfers of one node.
-pub(super) struct Snapshots {
+pub(super) struct SnapshotTransfers {
     pub store: Arc<dyn SnapshotStore>,
     /// The most bytes of a file in one frame.
     pub piece_bytes: usize,
@@ -113,8 +113,8 @@ struct Incoming {
     task: AbortHandle,
 }
 
-impl Snapshots {
-    pub fn new(store: Arc<dyn SnapshotStore>, options: &Options) -> Self {
+impl SnapshotTransfers {
+    pub fn new(store: Arc<dyn SnapshotStore>, options: &NetworkOptions) -> Self {
         let paced = usize::try_from(options.snapshot_bytes_per_s / PIECES_PER_S_MIN).unwrap_or(usize::MAX);
         Self {
             store,
@@ -218,7 +218,7 @@ impl Snapshots {
             }
             Err(_) => {}
         }
-        peers.events.push(Event::SnapshotSent { to, group, index, outcome }, 0);
+        peers.events.push(NetworkEvent::SnapshotSent { to, group, index, outcome }, 0);
     }
 
     /// Cancels the transfer to `to`, if there is one.
@@ -229,11 +229,11 @@ impl Snapshots {
         }
         let index = outgoing.name.index;
         tracing::debug!(node = peers.me, peer = to, group, index, reason, "the transfer of a snapshot was cancelled");
-        peers.events.push(Event::SnapshotSent { to, group, index, outcome: Err(reason.to_owned()) }, 0);
+        peers.events.push(NetworkEvent::SnapshotSent { to, group, index, outcome: Err(reason.to_owned()) }, 0);
     }
 
     /// Passes a reverse connection of `from` to a sending task that waits for one. Returns the stream if there is none.
-    pub fn take_reverse_connection(&self, from: NodeId, stream: VersionedStream) -> Option<Stream> {
+    pub fn take_reverse_connection(&self, from: NodeId, stream: VersionedStream) -> Option<MaybeTlsStream> {
         let outgoing = self.outgoing.borrow();
         let waiting = outgoing.iter().find(|((to, _), current)| *to == from && current.is_connecting.get());
         let Some((_, current)) = waiting else { return Some(stream.1) };

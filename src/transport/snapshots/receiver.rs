@@ -13,7 +13,7 @@ use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotReceiver};
 use crate::storage::StorageError;
 use crate::transport::common::sockets::configure;
-use crate::transport::events::Event;
+use crate::transport::events::NetworkEvent;
 use crate::transport::handshake::io::{send_refusal, Handshake};
 use crate::transport::handshake::{decode_refusal, Refusal, RefusalCode, Role};
 use crate::transport::peer::dialer;
@@ -23,9 +23,9 @@ use crate::transport::snapshots::frames::{
     PIECE_FRONT_LEN,
 };
 use crate::transport::snapshots::Progress;
-use crate::transport::tls::stream::{send, Stream};
+use crate::transport::tls::stream::{send, MaybeTlsStream};
 use crate::transport::wire::frames::{read_frame, FrameError};
-use crate::transport::wire::{size_of_message, Header, Kind, WireError, HEADER_LEN};
+use crate::transport::wire::{size_of_message, FrameKind, Header, WireError, HEADER_LEN};
 
 /// Dials `sender`, which has a snapshot for this node and may not be able to dial it.
 pub(in crate::transport) fn dial_sender(peers: &Rc<Peers>, sender: NodeId) {
@@ -53,11 +53,11 @@ pub(in crate::transport) fn dial_sender(peers: &Rc<Peers>, sender: NodeId) {
 }
 
 /// Handles a connection that a peer has dialled to send a snapshot.
-pub(in crate::transport) fn admit(peers: &Rc<Peers>, handshake: Handshake, stream: Stream) {
+pub(in crate::transport) fn admit(peers: &Rc<Peers>, handshake: Handshake, stream: MaybeTlsStream) {
     receive(peers, handshake, stream, false);
 }
 
-fn receive(peers: &Rc<Peers>, handshake: Handshake, stream: Stream, is_reverse: bool) {
+fn receive(peers: &Rc<Peers>, handshake: Handshake, stream: MaybeTlsStream, is_reverse: bool) {
     if peers.is_closing() || configure(stream.socket(), peers.options.silence_timeout).is_err() {
         return;
     }
@@ -71,26 +71,26 @@ fn receive(peers: &Rc<Peers>, handshake: Handshake, stream: Stream, is_reverse: 
 }
 
 /// Why the transfer has ended on this connection.
-enum End {
+enum TransferEnd {
     /// The connection broke, or the sender is silent.
     Broken(String),
     /// This node refuses the transfer, and sends the reason.
     Refused(Refusal),
 }
 
-impl From<Refusal> for End {
+impl From<Refusal> for TransferEnd {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
     }
 }
 
-impl From<WireError> for End {
+impl From<WireError> for TransferEnd {
     fn from(error: WireError) -> Self {
         Refusal::new(RefusalCode::Malformed, error.to_string()).into()
     }
 }
 
-impl From<StorageError> for End {
+impl From<StorageError> for TransferEnd {
     fn from(error: StorageError) -> Self {
         Refusal::new(RefusalCode::Snapshot, error.to_string()).into()
     }
@@ -118,7 +118,7 @@ struct Receiver {
     version: u8,
     /// Whether this is a reverse connection, which this node has dialled.
     is_reverse: bool,
-    stream: Stream,
+    stream: MaybeTlsStream,
     /// The body of the last frame.
     body: Vec<u8>,
 }
@@ -129,7 +129,7 @@ impl Receiver {
         let ended = match self.open().await {
             Ok(Opening::Begin(group)) => self.receive(group).await,
             Ok(Opening::Reverse) => return self.hand_over().await,
-            Err(End::Broken(reason)) if self.is_reverse => {
+            Err(TransferEnd::Broken(reason)) if self.is_reverse => {
                 tracing::debug!(
                     node,
                     peer,
@@ -142,12 +142,12 @@ impl Receiver {
         self.peers.snapshots.stop_receiving(self.number);
         match ended {
             Ok(()) => {}
-            Err(End::Broken(reason)) => {
+            Err(TransferEnd::Broken(reason)) => {
                 if self.peers.may_log((peer, "snapshot broke", &reason)) {
                     tracing::info!(node, peer, "a snapshot that node {peer} sends broke off: {reason}");
                 }
             }
-            Err(End::Refused(refusal)) => {
+            Err(TransferEnd::Refused(refusal)) => {
                 if self.peers.may_log((peer, "snapshot refused", &refusal.reason)) {
                     tracing::warn!(node, peer, "refused a snapshot that node {peer} sends: {refusal}");
                 }
@@ -157,15 +157,15 @@ impl Receiver {
         self.peers.snapshots.left(self.number);
     }
 
-    async fn open(&mut self) -> Result<Opening, End> {
+    async fn open(&mut self) -> Result<Opening, TransferEnd> {
         if self.is_reverse {
             self.write(&encode_wait(0)).await?;
         }
         let header = self.next(BEGIN_BYTES_MAX).await?;
         match header.kind {
-            Kind::SnapshotBegin => Ok(Opening::Begin(header.group)),
-            Kind::SnapshotWait if !self.is_reverse => Ok(Opening::Reverse),
-            Kind::Refuse if self.is_reverse => Err(End::Broken(decode_refusal(&self.body)?.reason)),
+            FrameKind::SnapshotBegin => Ok(Opening::Begin(header.group)),
+            FrameKind::SnapshotWait if !self.is_reverse => Ok(Opening::Reverse),
+            FrameKind::Refuse if self.is_reverse => Err(TransferEnd::Broken(decode_refusal(&self.body)?.reason)),
             other => Err(WireError::Unexpected(other).into()),
         }
     }
@@ -180,7 +180,7 @@ impl Receiver {
         peers.snapshots.left(number);
     }
 
-    async fn receive(&mut self, group: GroupId) -> Result<(), End> {
+    async fn receive(&mut self, group: GroupId) -> Result<(), TransferEnd> {
         let Announced { message, name } = decode_begin(group, &self.body)?;
         self.check(&message, &name)?;
         let lock = self.peers.snapshots.begin(self.number, self.from, group, message.term)?;
@@ -197,7 +197,7 @@ impl Receiver {
         tracing::info!(node, peer, group, index, bytes, "received the snapshot of index {index} from node {peer}");
         self.peers
             .events
-            .push(Event::SnapshotReceived { from: self.from, group, message: Box::new(message), file }, weight);
+            .push(NetworkEvent::SnapshotReceived { from: self.from, group, message: Box::new(message), file }, weight);
         self.write(&encode_done(group)).await
     }
 
@@ -214,7 +214,11 @@ impl Receiver {
         self.peers.gate.admit_snapshot(from, name)
     }
 
-    async fn receive_file(&mut self, name: &SnapshotName, mut open: Open) -> Result<Arc<dyn SnapshotFile>, End> {
+    async fn receive_file(
+        &mut self,
+        name: &SnapshotName,
+        mut open: Open,
+    ) -> Result<Arc<dyn SnapshotFile>, TransferEnd> {
         let (group, bytes) = (name.group, name.bytes);
         loop {
             let offset = open.receiver.offset();
@@ -224,7 +228,7 @@ impl Receiver {
             if offset >= bytes {
                 break;
             }
-            self.read(Kind::SnapshotData, group, PIECE_FRONT_LEN + PIECE_BYTES_MAX).await?;
+            self.read(FrameKind::SnapshotData, group, PIECE_FRONT_LEN + PIECE_BYTES_MAX).await?;
             let body = std::mem::take(&mut self.body);
             let taken = self.on_disk(group, move || {
                 let taken = take_piece(&mut *open.receiver, bytes, &body);
@@ -241,7 +245,7 @@ impl Receiver {
         Ok(finished.await??)
     }
 
-    async fn read(&mut self, kind: Kind, group: GroupId, body_bytes_max: usize) -> Result<(), End> {
+    async fn read(&mut self, kind: FrameKind, group: GroupId, body_bytes_max: usize) -> Result<(), TransferEnd> {
         let header = self.next(body_bytes_max).await?;
         match (header.kind, header.group) == (kind, group) {
             true => Ok(()),
@@ -250,26 +254,26 @@ impl Receiver {
     }
 
     /// Reads a whole frame within the silence timeout.
-    async fn next(&mut self, body_bytes_max: usize) -> Result<Header, End> {
+    async fn next(&mut self, body_bytes_max: usize) -> Result<Header, TransferEnd> {
         let silence = self.peers.options.silence_timeout;
         let header = timeout(silence, read_frame(&mut self.stream, self.version, body_bytes_max, &mut self.body)).await;
         let header = match header {
             Ok(Ok(header)) => header,
             Ok(Err(FrameError::Wire(error))) => return Err(error.into()),
-            Ok(Err(error)) => return Err(End::Broken(error.to_string())),
-            Err(_) => return Err(End::Broken(format!("no whole frame came for {silence:?}"))),
+            Ok(Err(error)) => return Err(TransferEnd::Broken(error.to_string())),
+            Err(_) => return Err(TransferEnd::Broken(format!("no whole frame came for {silence:?}"))),
         };
         self.peers.traffic(self.from).receive(HEADER_LEN + header.body_len);
         Ok(header)
     }
 
-    async fn write(&mut self, frame: &[u8]) -> Result<(), End> {
+    async fn write(&mut self, frame: &[u8]) -> Result<(), TransferEnd> {
         let silence = self.peers.options.silence_timeout;
         let written = timeout(silence, send(&mut self.stream, frame)).await;
         match written {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(error)) => Err(End::Broken(format!("writing to it failed: {error}"))),
-            Err(_) => Err(End::Broken(format!("it did not read answers for {silence:?}"))),
+            Ok(Err(error)) => Err(TransferEnd::Broken(format!("writing to it failed: {error}"))),
+            Err(_) => Err(TransferEnd::Broken(format!("it did not read answers for {silence:?}"))),
         }
     }
 
@@ -278,14 +282,14 @@ impl Receiver {
         &mut self,
         group: GroupId,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, End> {
+    ) -> Result<T, TransferEnd> {
         let peers = Rc::clone(&self.peers);
         let done = self.while_waiting(group, peers.tasks.blocking(work)).await?;
         done.ok_or_else(|| Refusal::new(RefusalCode::Snapshot, "storing it failed unexpectedly").into())
     }
 
     /// Waits for `work`, and sends SnapshotWait frames meanwhile.
-    async fn while_waiting<T>(&mut self, group: GroupId, work: impl Future<Output = T>) -> Result<T, End> {
+    async fn while_waiting<T>(&mut self, group: GroupId, work: impl Future<Output = T>) -> Result<T, TransferEnd> {
         let mut work = pin!(work);
         loop {
             match timeout(self.peers.options.silence_timeout / 4, &mut work).await {
@@ -296,8 +300,8 @@ impl Receiver {
     }
 }
 
-fn take_piece(receiver: &mut dyn SnapshotReceiver, file_bytes: u64, body: &[u8]) -> Result<(), End> {
-    let damaged = |problem: String| WireError::Body { kind: Kind::SnapshotData, problem };
+fn take_piece(receiver: &mut dyn SnapshotReceiver, file_bytes: u64, body: &[u8]) -> Result<(), TransferEnd> {
+    let damaged = |problem: String| WireError::Body { kind: FrameKind::SnapshotData, problem };
     let (offset, piece) = decode_data(body)?;
     let expected = receiver.offset();
     if offset != expected {

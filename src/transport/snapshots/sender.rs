@@ -20,9 +20,9 @@ use crate::transport::peer::peers::Peers;
 use crate::transport::peer::traffic::Traffic;
 use crate::transport::snapshots::frames::{decode_offset, encode_begin, encode_data, PIECE_FRONT_LEN};
 use crate::transport::snapshots::VersionedStream;
-use crate::transport::tls::stream::{send, Stream};
+use crate::transport::tls::stream::{send, MaybeTlsStream};
 use crate::transport::wire::frames::read_frame;
-use crate::transport::wire::{Kind, WireError, HANDSHAKE_BYTES_MAX, HEADER_LEN};
+use crate::transport::wire::{FrameKind, WireError, HANDSHAKE_BYTES_MAX, HEADER_LEN};
 
 /// Sends one snapshot and reports the outcome. `reverse_streams` are connections that the receiver has dialled.
 pub(in crate::transport) async fn run(
@@ -208,7 +208,7 @@ impl Sender {
     }
 
     /// Sends the file from `offset` on. Returns only on failure.
-    async fn pump(&self, write: &mut WriteHalf<Stream>, mut offset: u64) -> Failure {
+    async fn pump(&self, write: &mut WriteHalf<MaybeTlsStream>, mut offset: u64) -> Failure {
         let (bytes, group) = (self.file.name().bytes, self.group);
         while offset < bytes {
             let length = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(self.peers.snapshots.piece_bytes);
@@ -235,7 +235,7 @@ impl Sender {
         std::future::pending().await
     }
 
-    async fn write(&self, write: &mut WriteHalf<Stream>, frame: &[u8]) -> Result<(), Failure> {
+    async fn write(&self, write: &mut WriteHalf<MaybeTlsStream>, frame: &[u8]) -> Result<(), Failure> {
         self.traffic.send(frame.len());
         send(write, frame).await.map_err(|error| Failure::Broken(format!("writing to it failed: {error}")))
     }
@@ -250,7 +250,7 @@ impl Sender {
 
 struct Answers<'a> {
     sender: &'a Sender,
-    read: ReadHalf<Stream>,
+    read: ReadHalf<MaybeTlsStream>,
     version: u8,
     body: Vec<u8>,
 }
@@ -262,7 +262,7 @@ impl Answers<'_> {
             match self.next().await? {
                 ReceiverAnswer::Offset(offset) => return Ok(offset),
                 ReceiverAnswer::Wait => {}
-                ReceiverAnswer::Done => return Err(WireError::Unexpected(Kind::SnapshotDone).into()),
+                ReceiverAnswer::Done => return Err(WireError::Unexpected(FrameKind::SnapshotDone).into()),
             }
         }
     }
@@ -287,7 +287,7 @@ impl Answers<'_> {
         let header = timeout(silence, read_frame(&mut self.read, self.version, HANDSHAKE_BYTES_MAX, &mut self.body));
         let header = header.await.map_err(|_| Failure::Broken(format!("node {to} said nothing for {silence:?}")))?;
         let header = header.map_err(|error| Failure::Broken(error.to_string()))?;
-        if header.kind == Kind::Refuse {
+        if header.kind == FrameKind::Refuse {
             let refusal = decode_refusal(&self.body)?;
             let reason = format!("node {to} refused it: {refusal}");
             return Err(match refusal.code {
@@ -301,7 +301,7 @@ impl Answers<'_> {
             return Err(Failure::Broken(format!("node {to} answered for group {}", header.group)));
         }
         match header.kind {
-            Kind::SnapshotOffset => {
+            FrameKind::SnapshotOffset => {
                 let (offset, bytes) = (decode_offset(&self.body)?, file.name().bytes);
                 if offset > bytes {
                     return Err(Failure::Broken(format!("node {to} has {offset} bytes of {bytes}")));
@@ -309,11 +309,11 @@ impl Answers<'_> {
                 self.sender.acknowledge(offset);
                 Ok(ReceiverAnswer::Offset(offset))
             }
-            Kind::SnapshotWait => {
+            FrameKind::SnapshotWait => {
                 self.sender.progressed.set(Instant::now());
                 Ok(ReceiverAnswer::Wait)
             }
-            Kind::SnapshotDone => Ok(ReceiverAnswer::Done),
+            FrameKind::SnapshotDone => Ok(ReceiverAnswer::Done),
             other => Err(WireError::Unexpected(other).into()),
         }
     }

@@ -24,7 +24,7 @@ fn a_peer_is_found_at_any_of_its_addresses_whatever_is_at_the_others() {
         let began = Instant::now();
         one.up(2).await;
         two.up(1).await;
-        assert!(began.elapsed() < Options::default().handshake_timeout, "the silent one was waited for");
+        assert!(began.elapsed() < NetworkOptions::default().handshake_timeout, "the silent one was waited for");
         assert_eq!(one.network.dialled_at(2), Some(two.address()));
         assert_eq!(one.network.address_of(2), Some(two.address()), "it is tried there first from now on");
     });
@@ -47,7 +47,7 @@ fn a_peer_that_is_nowhere_is_in_trouble_with_all_that_was_tried() {
             assert!(trouble.contains(&part), "{trouble}");
         }
         one.events.take(&mut one.batch);
-        let is_refusal = |event: &Event| matches!(event, Event::Refused { .. });
+        let is_refusal = |event: &NetworkEvent| matches!(event, NetworkEvent::Refused { .. });
         assert!(!one.batch.iter().any(is_refusal), "that another node is at an old address is no news");
     });
 }

@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
-use crate::transport::admin::client::{Call, CallError};
+use crate::transport::admin::client::{CallError, ToolCall};
 use crate::transport::admin::messages::{
-    decode_response, encode_request, Answer, Ask, Change, Problem, ProblemKind, Request, Response, Status,
-    REQUEST_BYTES_MAX,
+    decode_response, encode_request, AdminAsk, AdminRequest, Answer, MemberChanges, Problem, ProblemKind, Response,
+    Status, REQUEST_BYTES_MAX,
 };
 
 /// The Hello of a tool.
@@ -17,7 +17,7 @@ fn tool() -> Hello {
 }
 
 fn request(number: u64) -> Vec<u8> {
-    encode_request(&Request { number, timeout_ms: 5000, ask: Some(Ask::Snapshot(())) }).unwrap()
+    encode_request(&AdminRequest { number, timeout_ms: 5000, ask: Some(AdminAsk::Snapshot(())) }).unwrap()
 }
 
 fn answer(number: u64) -> Response {
@@ -25,7 +25,7 @@ fn answer(number: u64) -> Response {
 }
 
 /// A frame of that kind and body.
-fn frame(kind: Kind, body: &[u8]) -> Vec<u8> {
+fn frame(kind: FrameKind, body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let begun = begin(&mut bytes, PROTOCOL_VERSION, kind, 0);
     bytes.extend_from_slice(body);
@@ -37,7 +37,7 @@ impl ByHand {
     /// A tool after its handshake.
     async fn tool(to: &Node) -> Self {
         let (this, kind, _) = Self::handshake_with(to, tool()).await;
-        assert_eq!(kind, Kind::Welcome);
+        assert_eq!(kind, FrameKind::Welcome);
         this
     }
 
@@ -47,22 +47,22 @@ impl ByHand {
 
     async fn response(&mut self) -> Response {
         let (kind, body) = self.read_frame(PROTOCOL_VERSION).await;
-        assert_eq!(kind, Kind::AdminResponse);
+        assert_eq!(kind, FrameKind::AdminResponse);
         decode_response(&body).unwrap()
     }
 
     /// Waits for the refusal, which must be the next frame.
     async fn refusal(&mut self) -> Refusal {
         let last_words = self.ended().await;
-        assert_eq!(last_words[5], Kind::Refuse as u8);
+        assert_eq!(last_words[5], FrameKind::Refuse as u8);
         decode_refusal(&last_words[HEADER_LEN..]).unwrap()
     }
 }
 
 impl Node {
-    pub(super) async fn asked(&mut self) -> (u64, Request) {
+    pub(super) async fn asked(&mut self) -> (u64, AdminRequest) {
         self.until("a request", |event| match event {
-            Event::Asked { connection, request } => Some((connection, request)),
+            NetworkEvent::Asked { connection, request } => Some((connection, request)),
             _ => None,
         })
         .await
@@ -70,7 +70,7 @@ impl Node {
 
     async fn left(&mut self) -> u64 {
         self.until("a tool that left", |event| match event {
-            Event::ToolLeft { connection } => Some(connection),
+            NetworkEvent::ToolLeft { connection } => Some(connection),
             _ => None,
         })
         .await
@@ -115,14 +115,19 @@ fn a_tool_is_neither_a_peer_nor_a_route() {
             let mut events = Vec::new();
             loop {
                 match one.next().await {
-                    Event::Raft { .. } => return events,
+                    NetworkEvent::Raft { .. } => return events,
                     other => events.push(other),
                 }
             }
         });
         let events = events.await;
-        let of_no_node = |event: &Event| {
-            matches!(event, Event::Up { peer: 0, .. } | Event::Down { peer: 0, .. } | Event::Refused { peer: 0, .. })
+        let of_no_node = |event: &NetworkEvent| {
+            matches!(
+                event,
+                NetworkEvent::Up { peer: 0, .. }
+                    | NetworkEvent::Down { peer: 0, .. }
+                    | NetworkEvent::Refused { peer: 0, .. }
+            )
         };
         assert!(!events.iter().any(of_no_node), "{events:?}");
     });
@@ -140,7 +145,7 @@ fn a_refused_tool_gets_the_reason() {
         for (hello, code, expected) in cases {
             let (_, kind, body) = ByHand::handshake_with(&node, hello).await;
             let refusal = decode_refusal(&body).unwrap();
-            assert_eq!((kind, refusal.code), (Kind::Refuse, code));
+            assert_eq!((kind, refusal.code), (FrameKind::Refuse, code));
             assert!(refusal.reason.contains(expected), "{refusal}");
         }
         let mut welcome = ByHand::tool(&node).await;
@@ -170,14 +175,14 @@ fn what_is_no_request_ends_the_connection_with_a_reason_while_others_go_on() {
             (flipped, "checksum"),
             (unknown, "unknown kind 99"),
             (version, "version 9"),
-            (frame(Kind::AdminRequest, b""), "checksum"),
-            (frame(Kind::AdminRequest, &checked), "damaged"),
-            (frame(Kind::AdminResponse, &checked), "AdminResponse"),
-            (frame(Kind::Raft, b""), "Raft"),
-            (frame(Kind::Propose, b""), "Propose"),
-            (frame(Kind::Formation, b"form"), "Formation"),
-            (frame(Kind::SnapshotBegin, b""), "SnapshotBegin"),
-            (frame(Kind::Hello, b""), "Hello"),
+            (frame(FrameKind::AdminRequest, b""), "checksum"),
+            (frame(FrameKind::AdminRequest, &checked), "damaged"),
+            (frame(FrameKind::AdminResponse, &checked), "AdminResponse"),
+            (frame(FrameKind::Raft, b""), "Raft"),
+            (frame(FrameKind::Propose, b""), "Propose"),
+            (frame(FrameKind::Formation, b"form"), "Formation"),
+            (frame(FrameKind::SnapshotBegin, b""), "SnapshotBegin"),
+            (frame(FrameKind::Hello, b""), "Hello"),
         ];
         for (bytes, expected) in cases {
             let mut broken = ByHand::tool(&node).await;
@@ -309,8 +314,8 @@ fn a_node_that_parts_lets_its_tools_read_their_answers() {
 }
 
 /// Sends a request from a thread of its own, like a program without a tokio runtime.
-fn ask(address: String, ask: Ask, timeout: Duration) -> thread::JoinHandle<Result<Answer, CallError>> {
-    let call = Call { address, cluster: "test".into(), ask, timeout, tls: None };
+fn ask(address: String, ask: AdminAsk, timeout: Duration) -> thread::JoinHandle<Result<Answer, CallError>> {
+    let call = ToolCall { address, cluster: "test".into(), ask, timeout, tls: None };
     thread::spawn(move || call.run(&AtomicBool::new(false)))
 }
 
@@ -322,9 +327,9 @@ async fn joined<T: Send + 'static>(thread: thread::JoinHandle<T>) -> T {
 fn the_client_receives_answers_and_problems() {
     run(async {
         let mut node = Start::new(1).node();
-        let asking = ask(node.address(), Ask::Status(()), DEADLINE);
-        let (connection, Request { number, timeout_ms, ask: asked }) = node.asked().await;
-        assert_eq!(asked, Some(Ask::Status(())));
+        let asking = ask(node.address(), AdminAsk::Status(()), DEADLINE);
+        let (connection, AdminRequest { number, timeout_ms, ask: asked }) = node.asked().await;
+        assert_eq!(asked, Some(AdminAsk::Status(())));
         assert!(timeout_ms <= 20_000 && timeout_ms > 10_000, "{timeout_ms}");
         let status = Answer::Status(Box::new(Status { id: 1, cluster: "test".into(), ..Status::default() }));
         // An answer to another request is none.
@@ -332,8 +337,8 @@ fn the_client_receives_answers_and_problems() {
         node.network.answer(connection, &Response { number, answer: Some(status.clone()) });
         assert_eq!(joined(asking).await, Ok(status));
 
-        let asking = ask(node.address(), Ask::TransferLeader(2), DEADLINE);
-        let (connection, Request { number, .. }) = node.asked().await;
+        let asking = ask(node.address(), AdminAsk::TransferLeader(2), DEADLINE);
+        let (connection, AdminRequest { number, .. }) = node.asked().await;
         let problem = Problem { leader: 3, ..Problem::new(ProblemKind::NotLeader, "ask node 3") };
         node.network.answer(connection, &Response { number, answer: Some(Answer::Problem(problem.clone())) });
         assert_eq!(joined(asking).await, Err(CallError::Problem(problem)));
@@ -344,10 +349,10 @@ fn the_client_receives_answers_and_problems() {
 fn the_client_distinguishes_unsent_from_possibly_done_requests() {
     run(async {
         let mut node = Start::new(1).node();
-        let wrong = Call {
+        let wrong = ToolCall {
             cluster: "other".into(),
             address: node.address(),
-            ask: Ask::Status(()),
+            ask: AdminAsk::Status(()),
             timeout: DEADLINE,
             tls: None,
         };
@@ -358,17 +363,17 @@ fn the_client_distinguishes_unsent_from_possibly_done_requests() {
         );
 
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let refused = joined(ask(closed, Ask::Status(()), DEADLINE)).await;
+        let refused = joined(ask(closed, AdminAsk::Status(()), DEADLINE)).await;
         assert!(matches!(&refused, Err(CallError::Unreachable(text)) if text.contains("refused")), "{refused:?}");
 
         // The connection ends while the request is under way.
-        let asking = ask(node.address(), Ask::Snapshot(()), DEADLINE);
+        let asking = ask(node.address(), AdminAsk::Snapshot(()), DEADLINE);
         node.asked().await;
         node.stop().await;
         let lost = joined(asking).await;
         assert!(matches!(&lost, Err(CallError::Lost(text)) if text.contains("closed")), "{lost:?}");
 
-        let large = Ask::Change(Change { encoded: vec![0; REQUEST_BYTES_MAX] });
+        let large = AdminAsk::Change(MemberChanges { encoded: vec![0; REQUEST_BYTES_MAX] });
         let node = Start::new(1).node();
         let refused = joined(ask(node.address(), large, DEADLINE)).await;
         assert!(matches!(&refused, Err(CallError::Unreachable(text)) if text.contains("65536")), "{refused:?}");
@@ -380,7 +385,7 @@ fn the_client_knows_what_is_no_node() {
     run(async {
         for answer in [b"HTTP/1.1 400 Bad Request\r\n\r\n".as_slice(), b"", &[0; 64]] {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let asking = ask(listener.local_addr().unwrap().to_string(), Ask::Status(()), DEADLINE);
+            let asking = ask(listener.local_addr().unwrap().to_string(), AdminAsk::Status(()), DEADLINE);
             let (mut stream, _) = soon("a call", listener.accept()).await.unwrap();
             soon("writing", stream.write_all(answer)).await.unwrap();
             drop(stream);
@@ -397,13 +402,19 @@ fn the_client_ends_in_time_and_when_it_is_given_up() {
         // It accepts, and says nothing.
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = silent.local_addr().unwrap().to_string();
-        let refused = joined(ask(address.clone(), Ask::Status(()), Duration::from_millis(50))).await;
+        let refused = joined(ask(address.clone(), AdminAsk::Status(()), Duration::from_millis(50))).await;
         assert!(matches!(&refused, Err(CallError::Unreachable(text)) if text.contains("in time")), "{refused:?}");
 
         let is_given_up = Arc::new(AtomicBool::new(false));
         let (given_up, call) = (
             Arc::clone(&is_given_up),
-            Call { address, cluster: "test".into(), ask: Ask::Status(()), timeout: DEADLINE * 1000, tls: None },
+            ToolCall {
+                address,
+                cluster: "test".into(),
+                ask: AdminAsk::Status(()),
+                timeout: DEADLINE * 1000,
+                tls: None,
+            },
         );
         let asking = thread::spawn(move || call.run(&given_up));
         is_given_up.store(true, Ordering::Relaxed);

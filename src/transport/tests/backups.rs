@@ -11,10 +11,10 @@ use crate::engine::snapshot::Meta;
 use crate::engine::GroupId;
 use crate::storage::snapshot::backup::{self, Missing};
 use crate::storage::snapshot::{Form, Head, MemoryFolder, SnapshotFile, Store};
-use crate::transport::admin::client::Call;
+use crate::transport::admin::client::ToolCall;
 use crate::transport::admin::download::{DownloadError, Downloaded, Scope};
 use crate::transport::admin::messages::{
-    Answer, Ask, GroupFile, GroupPiece, Member, Members, Problem, ProblemKind, Response,
+    AdminAsk, Answer, GroupFile, GroupPiece, Member, MemberList, Problem, ProblemKind, Response,
 };
 
 /// The snapshot of a group, whose file is longer than one piece for group 9.
@@ -36,18 +36,18 @@ fn snapshot(group: GroupId) -> Arc<dyn SnapshotFile> {
 }
 
 /// A node's answer to a request that has no other one.
-fn usual(ask: &Ask, members: &[String]) -> Answer {
+fn usual(ask: &AdminAsk, members: &[String]) -> Answer {
     let piece = |group, offset| snapshot(group).read_at(offset, 100 << 10).unwrap();
     match ask {
-        Ask::Backup(_) => Answer::Backup(*snapshot(1).name()),
-        Ask::Piece(offset) => Answer::Piece(piece(1, *offset)),
-        Ask::GroupBackup(it) => {
+        AdminAsk::Backup(_) => Answer::Backup(*snapshot(1).name()),
+        AdminAsk::Piece(offset) => Answer::Piece(piece(1, *offset)),
+        AdminAsk::GroupBackup(it) => {
             Answer::GroupFile(GroupFile { name: *snapshot(it.group).name(), piece: piece(it.group, 0) })
         }
-        Ask::GroupPiece(GroupPiece { group, offset }) => Answer::Piece(piece(*group, *offset)),
-        Ask::Members(()) => {
+        AdminAsk::GroupPiece(GroupPiece { group, offset }) => Answer::Piece(piece(*group, *offset)),
+        AdminAsk::Members(()) => {
             let member = |address: &String| Member { address: address.clone(), connected: true, ..Member::default() };
-            Answer::Members(Members { members: members.iter().map(member).collect(), ..Members::default() })
+            Answer::Members(MemberList { members: members.iter().map(member).collect(), ..MemberList::default() })
         }
         other => panic!("nobody should ask {other:?}"),
     }
@@ -62,14 +62,14 @@ fn refused(kind: ProblemKind, reason: &str) -> Option<Answer> {
 async fn download(
     file: &Path,
     scope: Scope,
-    special: impl Fn(NodeId, &Ask) -> Option<Answer>,
+    special: impl Fn(NodeId, &AdminAsk) -> Option<Answer>,
 ) -> Result<Downloaded, DownloadError> {
     let (mut one, mut two) = (Start::new(1).node(), Start::new(2).node());
     let members = [two.address()];
-    let call = Call {
+    let call = ToolCall {
         address: one.address(),
         cluster: "test".into(),
-        ask: Ask::Backup(scope == Scope::Stale),
+        ask: AdminAsk::Backup(scope == Scope::Stale),
         timeout: DEADLINE,
         tls: None,
     };
@@ -93,10 +93,10 @@ fn a_group_that_the_node_has_no_copy_of_comes_from_another_member() {
     run(async {
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("backup");
-        let lacks_south = |node: NodeId, ask: &Ask| match ask {
-            Ask::GroupBackup(it) if it.group == 8 && node == 1 => refused(ProblemKind::Refused, "it is elsewhere"),
-            Ask::GroupBackup(it) if it.group != 8 && node == 2 => panic!("group {} is saved already", it.group),
-            Ask::GroupBackup(it) if it.group == 7 => Some(Answer::GroupRemoved(())),
+        let lacks_south = |node: NodeId, ask: &AdminAsk| match ask {
+            AdminAsk::GroupBackup(it) if it.group == 8 && node == 1 => refused(ProblemKind::Refused, "it is elsewhere"),
+            AdminAsk::GroupBackup(it) if it.group != 8 && node == 2 => panic!("group {} is saved already", it.group),
+            AdminAsk::GroupBackup(it) if it.group == 7 => Some(Answer::GroupRemoved(())),
             _ => None,
         };
         let done = download(&file, Scope::All, lacks_south).await.unwrap();
@@ -112,8 +112,10 @@ fn nodes_that_cannot_save_groups_leave_them_out_only_if_that_is_wanted() {
     run(async {
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("backup");
-        let is_old = |_: NodeId, ask: &Ask| match ask {
-            Ask::GroupBackup(_) => refused(ProblemKind::Unsupported, "node 1 does not know this request: upgrade it"),
+        let is_old = |_: NodeId, ask: &AdminAsk| match ask {
+            AdminAsk::GroupBackup(_) => {
+                refused(ProblemKind::Unsupported, "node 1 does not know this request: upgrade it")
+            }
             _ => None,
         };
         let error = download(&file, Scope::All, is_old).await.unwrap_err().to_string();
@@ -132,8 +134,8 @@ fn a_single_group_is_downloaded_without_the_others() {
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("backup");
         let group = |name: &str| Scope::Group("shops".to_owned(), name.to_owned());
-        let has_one = |_: NodeId, ask: &Ask| match ask {
-            Ask::GroupBackup(it) if it.group != 8 => panic!("group {} is not wanted", it.group),
+        let has_one = |_: NodeId, ask: &AdminAsk| match ask {
+            AdminAsk::GroupBackup(it) if it.group != 8 => panic!("group {} is not wanted", it.group),
             _ => None,
         };
         let done = download(&file, group("south"), has_one).await.unwrap();
@@ -141,8 +143,8 @@ fn a_single_group_is_downloaded_without_the_others() {
         assert_eq!(backup::open(&file).unwrap().groups().collect::<Vec<_>>(), [8]);
         let error = download(&file, group("east"), has_one).await.unwrap_err().to_string();
         assert!(error.contains("no group \"east\" of \"shops\""), "{error}");
-        let is_unused = |_: NodeId, ask: &Ask| match ask {
-            Ask::GroupBackup(_) => refused(ProblemKind::Refused, "no program uses it"),
+        let is_unused = |_: NodeId, ask: &AdminAsk| match ask {
+            AdminAsk::GroupBackup(_) => refused(ProblemKind::Refused, "no program uses it"),
             _ => None,
         };
         let error = download(&file, group("south"), is_unused).await.unwrap_err().to_string();
@@ -154,9 +156,9 @@ fn a_single_group_is_downloaded_without_the_others() {
 fn a_group_that_takes_too_long_ends_the_backup() {
     run(async {
         let home = tempfile::tempdir().unwrap();
-        let is_stuck = |node: NodeId, ask: &Ask| match ask {
-            Ask::GroupBackup(_) if node == 1 => refused(ProblemKind::TimedOut, "it has no leader"),
-            Ask::Members(()) => panic!("each member would take as long"),
+        let is_stuck = |node: NodeId, ask: &AdminAsk| match ask {
+            AdminAsk::GroupBackup(_) if node == 1 => refused(ProblemKind::TimedOut, "it has no leader"),
+            AdminAsk::Members(()) => panic!("each member would take as long"),
             _ => None,
         };
         let error = download(&home.path().join("backup"), Scope::All, is_stuck).await.unwrap_err().to_string();

@@ -6,7 +6,7 @@ use super::tls::Authority;
 use super::*;
 use crate::transport::client::dialer::{Address, Dialling};
 use crate::transport::client::duplex::Duplex;
-use crate::transport::client::messages::{read_answers, Ask, Problem, Reply, Request};
+use crate::transport::client::messages::{read_answers, ClientAsk, ClientRequest, Problem, Reply};
 use crate::transport::tls::{Files, Tls};
 
 /// A client after its handshake.
@@ -30,7 +30,7 @@ impl Client {
     }
 
     /// Sends one frame.
-    async fn send(&mut self, requests: &[Request<'_>]) {
+    async fn send(&mut self, requests: &[ClientRequest<'_>]) {
         for request in requests {
             self.0.put(|buffer| request.put(buffer));
         }
@@ -41,10 +41,10 @@ impl Client {
     async fn receive(&mut self) -> Vec<String> {
         loop {
             if let Some((header, body)) = self.0.next_frame(1 << 24).unwrap() {
-                if header.kind == Kind::Refuse {
+                if header.kind == FrameKind::Refuse {
                     return vec![decode_refusal(body).unwrap().to_string()];
                 }
-                assert_eq!(header.kind, Kind::ClientAnswer);
+                assert_eq!(header.kind, FrameKind::ClientAnswer);
                 return read_answers(body).map(|answer| format!("{:?}", answer.unwrap())).collect();
             }
             let count = soon("an answer", poll_fn(|context| self.0.poll_read(context))).await.unwrap();
@@ -57,7 +57,7 @@ impl Node {
     /// The next requests from any client, as text.
     async fn requests(&mut self) -> (u64, Vec<String>) {
         self.until("a client's requests", |event| match event {
-            Event::Client { connection, requests } => {
+            NetworkEvent::Client { connection, requests } => {
                 Some((connection, requests.iter().map(|request| format!("{request:?}")).collect()))
             }
             _ => None,
@@ -67,7 +67,7 @@ impl Node {
 
     async fn client_left(&mut self) -> u64 {
         self.until("a client that left", |event| match event {
-            Event::ClientLeft { connection, .. } => Some(connection),
+            NetworkEvent::ClientLeft { connection, .. } => Some(connection),
             _ => None,
         })
         .await
@@ -79,8 +79,8 @@ impl Node {
     }
 }
 
-fn proposal(number: u64) -> Request<'static> {
-    Request::Propose { number, kind: crate::engine::command::Kind::Application, payload: b"bolt" }
+fn proposal(number: u64) -> ClientRequest<'static> {
+    ClientRequest::Propose { number, kind: crate::engine::command::CommandKind::Application, payload: b"bolt" }
 }
 
 fn outcome(number: u64) -> Reply<'static> {
@@ -96,7 +96,7 @@ fn what_is_sent_together_arrives_together_both_ways() {
     run(async {
         let mut node = Start::new(1).node();
         let mut client = Client::of(&node).await;
-        let requests = [Request::AnsweredBelow(4), proposal(4), proposal(5), Request::Close];
+        let requests = [ClientRequest::AnsweredBelow(4), proposal(4), proposal(5), ClientRequest::Close];
         client.send(&requests).await;
         let (connection, received) = node.requests().await;
         assert_eq!(received, texts(&requests));
@@ -115,12 +115,16 @@ fn frames_of_all_sizes_pass_through_tls() {
     run(async {
         let authority = Authority::new();
         let tls = Some(Rc::new(Tls::new(authority.files(1)).unwrap()));
-        let mut node = Start { options: Options { tls, ..Options::default() }, ..Start::new(1) }.node();
+        let mut node = Start { options: NetworkOptions { tls, ..NetworkOptions::default() }, ..Start::new(1) }.node();
         let mut client = Client::with(&node, Some(authority.files(2))).await;
         // More than a TLS record, more than one read, more than a socket takes without blocking.
         for bytes in [0, 1, 16 << 10, 100_000, 4 << 20, 5] {
             let payload = vec![b'x'; bytes];
-            let request = Request::Propose { number: 1, kind: crate::engine::command::Kind::Object, payload: &payload };
+            let request = ClientRequest::Propose {
+                number: 1,
+                kind: crate::engine::command::CommandKind::Object,
+                payload: &payload,
+            };
             // The node must read while the client writes.
             let (_, (connection, received)) =
                 tokio::join!(client.send(std::slice::from_ref(&request)), node.requests());
@@ -135,7 +139,7 @@ fn frames_of_all_sizes_pass_through_tls() {
 #[test]
 fn a_node_reads_no_more_from_a_client_with_too_much_under_way() {
     run(async {
-        let options = Options { client_in_flight_max: 2, ..Options::default() };
+        let options = NetworkOptions { client_in_flight_max: 2, ..NetworkOptions::default() };
         let mut node = Start { options, ..Start::new(1) }.node();
         let mut busy = Client::of(&node).await;
         busy.send(&[proposal(1), proposal(2)]).await;
@@ -155,8 +159,8 @@ fn a_call_that_was_forgotten_is_not_answered() {
     run(async {
         let mut node = Start::new(1).node();
         let mut client = Client::of(&node).await;
-        let ask = |call| Request::Ask { call, timeout_ms: 5, ask: Ask::Barrier };
-        client.send(&[ask(1), ask(2), Request::Cancel { call: 1 }]).await;
+        let ask = |call| ClientRequest::Ask { call, timeout_ms: 5, ask: ClientAsk::Barrier };
+        client.send(&[ask(1), ask(2), ClientRequest::Cancel { call: 1 }]).await;
         let (connection, _) = node.requests().await;
         let answer = |call| Reply::Answered { call, index: 7, answer: b"" };
         node.reply(connection, &[answer(1), answer(2), answer(2)]);
@@ -203,7 +207,7 @@ fn long_answers_arrive_without_a_pause_although_more_follow() {
 #[test]
 fn a_client_that_does_not_read_or_is_silent_is_cut_off() {
     run(async {
-        let options = Options { client_backlog_bytes_max: 1 << 20, ..Options::default() };
+        let options = NetworkOptions { client_backlog_bytes_max: 1 << 20, ..NetworkOptions::default() };
         let mut node = Start { options, ..Start::new(1) }.node();
         let mut client = Client::of(&node).await;
         client.send(&[proposal(1)]).await;
@@ -215,7 +219,7 @@ fn a_client_that_does_not_read_or_is_silent_is_cut_off() {
         assert_eq!(node.requests().await.0, connection);
         node.reply(connection, &[Reply::Outcome { number: 2, index: 2, outcome: b"" }]);
         assert_eq!(node.client_left().await, connection);
-        let options = Options { client_silence_timeout: Duration::from_millis(20), ..Options::default() };
+        let options = NetworkOptions { client_silence_timeout: Duration::from_millis(20), ..NetworkOptions::default() };
         let mut node = Start { options, ..Start::new(2) }.node();
         let _silent = Client::of(&node).await;
         node.client_left().await;
@@ -225,15 +229,19 @@ fn a_client_that_does_not_read_or_is_silent_is_cut_off() {
 #[test]
 fn a_refused_client_gets_the_reason() {
     run(async {
-        let options =
-            Options { client_connections_max: 2, client_connections_per_address_max: 1, ..Options::default() };
+        let options = NetworkOptions {
+            client_connections_max: 2,
+            client_connections_per_address_max: 1,
+            ..NetworkOptions::default()
+        };
         let mut node = Start { options, ..Start::new(1) }.node();
         let mut one = Client::of(&node).await;
         one.send(&[proposal(1)]).await;
         let (connection, _) = node.requests().await;
         let received = Client::of(&node).await.receive().await;
         assert!(received[0].contains("max_clients_per_address"), "{received:?}");
-        let membership = Request::Propose { number: 2, kind: crate::engine::command::Kind::Membership, payload: b"" };
+        let membership =
+            ClientRequest::Propose { number: 2, kind: crate::engine::command::CommandKind::Membership, payload: b"" };
         one.send(&[membership]).await;
         let received = one.receive().await;
         assert!(received[0].contains("ClientRequest"), "{received:?}");
@@ -248,10 +256,10 @@ fn a_refused_client_gets_the_reason() {
 #[test]
 fn many_small_requests_are_refused_before_they_take_much_memory() {
     run(async {
-        let options = Options { client_frame_bytes_max: 100 << 10, ..Options::default() };
+        let options = NetworkOptions { client_frame_bytes_max: 100 << 10, ..NetworkOptions::default() };
         let mut node = Start { options, ..Start::new(1) }.node();
         let mut client = Client::of(&node).await;
-        client.send(&vec![Request::Close; 1000]).await;
+        client.send(&vec![ClientRequest::Close; 1000]).await;
         assert!(client.receive().await[0].contains("memory"));
         node.client_left().await;
     });

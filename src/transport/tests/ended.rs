@@ -72,12 +72,12 @@ fn dials_once(id: NodeId) -> Start {
 async fn ended(node: &mut Node, peer: NodeId) {
     let mut is_down = false;
     node.until("the process's end", |event| match event {
-        Event::Down { peer: other, .. } if other == peer => {
+        NetworkEvent::Down { peer: other, .. } if other == peer => {
             is_down = true;
             None
         }
-        Event::Up { peer: other, .. } if other == peer => panic!("it is up again"),
-        Event::Ended { peer: other } if other == peer => Some(()),
+        NetworkEvent::Up { peer: other, .. } if other == peer => panic!("it is up again"),
+        NetworkEvent::Ended { peer: other } if other == peer => Some(()),
         _ => None,
     })
     .await;
@@ -113,8 +113,8 @@ fn a_process_that_runs_has_not_ended_whatever_becomes_of_its_connections() {
                 proxy.turn_to(Does::Forward);
             }
             one.until("another connection", |event| match event {
-                Event::Ended { .. } => panic!("it runs"),
-                Event::Up { peer: 2, .. } => Some(()),
+                NetworkEvent::Ended { .. } => panic!("it runs"),
+                NetworkEvent::Up { peer: 2, .. } => Some(()),
                 _ => None,
             })
             .await;

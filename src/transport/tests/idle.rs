@@ -80,8 +80,8 @@ fn connections_that_carry_nothing_any_more_are_replaced() {
         // Both sides of both connections detect this independently.
         for (node, peer) in [(&mut one, 2), (&mut two, 1)] {
             let route = node.until("another connection", |event| match event {
-                Event::Routed { lost: true, .. } => Some("another one took over"),
-                Event::Down { reason, .. } if reason.contains("silent") => Some("all were dead"),
+                NetworkEvent::Routed { lost: true, .. } => Some("another one took over"),
+                NetworkEvent::Down { reason, .. } if reason.contains("silent") => Some("all were dead"),
                 _ => None,
             });
             if route.await == "all were dead" {
@@ -96,7 +96,7 @@ fn connections_that_carry_nothing_any_more_are_replaced() {
                 one.network.flush();
                 two.network.flush();
                 let both = async { tokio::join!(one.next(), two.next()) };
-                if let Ok((Event::Raft { .. }, Event::Raft { .. })) = timeout(SPEAKS_EVERY, both).await {
+                if let Ok((NetworkEvent::Raft { .. }, NetworkEvent::Raft { .. })) = timeout(SPEAKS_EVERY, both).await {
                     return;
                 }
             }
@@ -114,10 +114,10 @@ fn a_peer_that_stands_still_is_silent_and_one_of_an_older_build_may_be() {
         let speaks_every_ms = SPEAKS_EVERY.as_millis() as u32;
         let (mut stands_still, _, welcome) =
             ByHand::handshake_with(&node, Hello { speaks_every_ms, ..hello(3, 1, 1) }).await;
-        assert_eq!(decode_offer(Kind::Welcome, &welcome).unwrap().hello.speaks_every_ms, speaks_every_ms);
+        assert_eq!(decode_offer(FrameKind::Welcome, &welcome).unwrap().hello.speaks_every_ms, speaks_every_ms);
         node.up(3).await;
         // It does not answer, but receives keepalive frames.
-        assert_eq!(stands_still.read_frame(PROTOCOL_VERSION).await, (Kind::Alive, DATE.to_le_bytes().to_vec()));
+        assert_eq!(stands_still.read_frame(PROTOCOL_VERSION).await, (FrameKind::Alive, DATE.to_le_bytes().to_vec()));
         let reason = node.down(3).await;
         assert!(reason.starts_with("it is silent"), "{reason}");
         assert!(!node.network.connected(3));
@@ -125,7 +125,7 @@ fn a_peer_that_stands_still_is_silent_and_one_of_an_older_build_may_be() {
         // An older build does not know this kind of frame, and would close the connection.
         assert!(node.network.connected(2));
         node.send_now(2, 7);
-        assert_eq!(older.read_frame(PROTOCOL_VERSION).await.0, Kind::Raft);
+        assert_eq!(older.read_frame(PROTOCOL_VERSION).await.0, FrameKind::Raft);
     });
 }
 
@@ -137,9 +137,9 @@ fn peers_that_send_no_messages_stay_connected() {
         let speaks_every_ms = SPEAKS_EVERY.as_millis() as u32;
         let _third = ByHand::handshake_with(&one, Hello { speaks_every_ms, ..hello(3, 1, 1) }).await;
         one.until("the third one's end", |event| match event {
-            Event::Down { peer: 3, .. } => Some(()),
-            Event::Down { peer, reason, .. } => panic!("{peer}: {reason}"),
-            Event::Routed { lost: true, .. } => panic!("a connection was lost"),
+            NetworkEvent::Down { peer: 3, .. } => Some(()),
+            NetworkEvent::Down { peer, reason, .. } => panic!("{peer}: {reason}"),
+            NetworkEvent::Routed { lost: true, .. } => panic!("a connection was lost"),
             _ => None,
         })
         .await;

@@ -22,7 +22,7 @@ use crate::storage::snapshot::{SnapshotName, SnapshotStore};
 use crate::test_log::TestLog;
 use crate::transport::common::resolve::Lookup;
 use crate::transport::handshake::{decode_offer, decode_refusal, encode_confirm, encode_offer, HandshakeOffer};
-use crate::transport::wire::{begin, end, Header, Kind, HANDSHAKE_FORMAT, HEADER_LEN, PROTOCOL_VERSION};
+use crate::transport::wire::{begin, end, FrameKind, Header, HANDSHAKE_FORMAT, HEADER_LEN, PROTOCOL_VERSION};
 
 mod addresses;
 mod admin;
@@ -74,7 +74,7 @@ fn hello(from: NodeId, to: NodeId, boot: u64) -> Hello {
 
 /// Like [`hello`], with the keepalive interval that the network adds.
 fn expected_hello(from: NodeId, to: NodeId, boot: u64) -> Hello {
-    Hello { speaks_every_ms: Options::default().speaks_every_ms(), ..hello(from, to, boot) }
+    Hello { speaks_every_ms: NetworkOptions::default().speaks_every_ms(), ..hello(from, to, boot) }
 }
 
 struct TestGate {
@@ -121,8 +121,8 @@ struct Node {
     store: TestStore,
     events: Events,
     notify: Arc<Notify>,
-    batch: Vec<Event>,
-    seen: VecDeque<Event>,
+    batch: Vec<NetworkEvent>,
+    seen: VecDeque<NetworkEvent>,
 }
 
 #[derive(Clone)]
@@ -131,15 +131,15 @@ struct Start {
     boot: u64,
     at: SocketAddr,
     cluster: &'static str,
-    options: Options,
+    options: NetworkOptions,
 }
 
 impl Start {
     fn new(id: NodeId) -> Self {
-        let options = Options {
+        let options = NetworkOptions {
             redial_min: Duration::from_millis(5),
             redial_max: Duration::from_millis(50),
-            ..Options::default()
+            ..NetworkOptions::default()
         };
         Self { id, boot: 1, at: ([127, 0, 0, 1], 0).into(), cluster: "test", options }
     }
@@ -173,7 +173,7 @@ impl Node {
         self.network.local_address().to_string()
     }
 
-    async fn next(&mut self) -> Event {
+    async fn next(&mut self) -> NetworkEvent {
         loop {
             if let Some(event) = self.seen.pop_front() {
                 return event;
@@ -187,7 +187,7 @@ impl Node {
     }
 
     /// Waits for an event for which `pick` returns a value, and skips others.
-    async fn until<T>(&mut self, what: &str, mut pick: impl FnMut(Event) -> Option<T>) -> T {
+    async fn until<T>(&mut self, what: &str, mut pick: impl FnMut(NetworkEvent) -> Option<T>) -> T {
         soon(what, async {
             loop {
                 if let Some(picked) = pick(self.next().await) {
@@ -200,7 +200,7 @@ impl Node {
 
     async fn up(&mut self, id: NodeId) -> (Rc<Hello>, u64) {
         self.until("Up", |event| match event {
-            Event::Up { peer, hello, connection } if peer == id => Some((hello, connection)),
+            NetworkEvent::Up { peer, hello, connection } if peer == id => Some((hello, connection)),
             _ => None,
         })
         .await
@@ -208,7 +208,7 @@ impl Node {
 
     async fn down(&mut self, id: NodeId) -> String {
         self.until("Down", |event| match event {
-            Event::Down { peer, reason, .. } if peer == id => Some(reason),
+            NetworkEvent::Down { peer, reason, .. } if peer == id => Some(reason),
             _ => None,
         })
         .await
@@ -217,7 +217,7 @@ impl Node {
     /// Waits until a peer has refused this node.
     async fn refused_by_them(&mut self) -> String {
         self.until("Refused by a peer", |event| match event {
-            Event::Refused { by_us: false, reason, .. } => Some(reason),
+            NetworkEvent::Refused { by_us: false, reason, .. } => Some(reason),
             _ => None,
         })
         .await
@@ -225,7 +225,7 @@ impl Node {
 
     async fn refused(&mut self) -> (NodeId, bool, RefusalCode, String) {
         self.until("Refused", |event| match event {
-            Event::Refused { peer, by_us, code, reason, .. } => Some((peer, by_us, code, reason)),
+            NetworkEvent::Refused { peer, by_us, code, reason, .. } => Some((peer, by_us, code, reason)),
             _ => None,
         })
         .await
@@ -235,7 +235,7 @@ impl Node {
     async fn raft(&mut self, id: NodeId, count: usize) -> Vec<Message> {
         let mut all = Vec::new();
         self.until("Raft messages", |event| {
-            if let Event::Raft { from, messages, .. } = event {
+            if let NetworkEvent::Raft { from, messages, .. } = event {
                 if from == id {
                     all.extend(messages);
                 }
@@ -287,23 +287,23 @@ impl ByHand {
     }
 
     /// Dials as `from`, and completes the handshake.
-    async fn handshake(to: &Node, from: NodeId, boot: u64) -> (Self, Kind, Vec<u8>) {
+    async fn handshake(to: &Node, from: NodeId, boot: u64) -> (Self, FrameKind, Vec<u8>) {
         Self::handshake_with(to, hello(from, to.id, boot)).await
     }
 
     /// Dials with this Hello.
-    async fn handshake_with(to: &Node, hello: Hello) -> (Self, Kind, Vec<u8>) {
+    async fn handshake_with(to: &Node, hello: Hello) -> (Self, FrameKind, Vec<u8>) {
         let mut this = Self::connect(to).await;
         let offer = HandshakeOffer::new(hello);
-        this.0.write_all(&encode_offer(Kind::Hello, &offer).unwrap()).await.unwrap();
+        this.0.write_all(&encode_offer(FrameKind::Hello, &offer).unwrap()).await.unwrap();
         let (kind, body) = this.read_frame(HANDSHAKE_FORMAT).await;
-        if kind == Kind::Welcome {
+        if kind == FrameKind::Welcome {
             this.0.write_all(&encode_confirm()).await.unwrap();
         }
         (this, kind, body)
     }
 
-    async fn read_frame(&mut self, version: u8) -> (Kind, Vec<u8>) {
+    async fn read_frame(&mut self, version: u8) -> (FrameKind, Vec<u8>) {
         soon("a frame", async {
             let mut front = [0; HEADER_LEN];
             self.0.read_exact(&mut front).await.unwrap();
@@ -345,35 +345,35 @@ fn every_kind_of_frame_arrives_with_its_authenticated_sender() {
         assert_eq!(two.raft(1, 1).await, [message(1, 2, 5, 100)]);
         let got = two
             .until("Propose", |event| match event {
-                Event::Propose { from: 1, group: 4, commands } => Some(commands),
+                NetworkEvent::Propose { from: 1, group: 4, commands } => Some(commands),
                 _ => None,
             })
             .await;
         assert_eq!(got, [command]);
         let got = two
             .until("Rejected", |event| match event {
-                Event::Rejected { from: 1, group: 4, rejected } => Some(rejected),
+                NetworkEvent::Rejected { from: 1, group: 4, rejected } => Some(rejected),
                 _ => None,
             })
             .await;
         assert_eq!(got, refusal);
         let got = two
             .until("Formation", |event| match event {
-                Event::Formation { from: 1, body } => Some(body),
+                NetworkEvent::Formation { from: 1, body } => Some(body),
                 _ => None,
             })
             .await;
         assert_eq!(got, b"form");
         let got = two
             .until("Dropped", |event| match event {
-                Event::Dropped { from: 1, group: 4, reason } => Some(reason),
+                NetworkEvent::Dropped { from: 1, group: 4, reason } => Some(reason),
                 _ => None,
             })
             .await;
         assert_eq!(got, "it is odd");
         let got = two
             .until("Durable", |event| match event {
-                Event::Durable { from: 1, group: 4, index } => Some(index),
+                NetworkEvent::Durable { from: 1, group: 4, index } => Some(index),
                 _ => None,
             })
             .await;
@@ -431,7 +431,7 @@ fn three_nodes_all_reach_each_other() {
         for node in &mut nodes {
             let mut missing: Vec<_> = (1..=3).filter(|id| *id != node.id).collect();
             node.until("two peers", |event| {
-                if let Event::Up { peer, .. } = event {
+                if let NetworkEvent::Up { peer, .. } = event {
                     missing.retain(|id| *id != peer);
                 }
                 missing.is_empty().then_some(())
@@ -492,7 +492,7 @@ fn an_inbound_connection_ends_the_dialers_pause() {
         let (_, connection) = one.up(2).await;
         let routed = one
             .until("Routed", |event| match event {
-                Event::Routed { peer: 2, connection, lost } => Some((connection, lost)),
+                NetworkEvent::Routed { peer: 2, connection, lost } => Some((connection, lost)),
                 _ => None,
             })
             .await;
@@ -523,7 +523,7 @@ fn a_dialer_can_refuse_a_welcome_with_a_reason() {
         let reason = "node 2 is not a member".to_owned();
         assert_eq!(one.refused().await, (2, true, RefusalCode::NotAMember, reason.clone()));
         assert_eq!(two.refused().await, (1, false, RefusalCode::NotAMember, reason.clone()));
-        assert!(!two.seen.iter().any(|event| matches!(event, Event::Up { .. })), "it was never let in");
+        assert!(!two.seen.iter().any(|event| matches!(event, NetworkEvent::Up { .. })), "it was never let in");
         // Admitted later, it connects without a change on its side.
         one.gate.refused.borrow_mut().clear();
         one.up(2).await;
@@ -563,8 +563,8 @@ fn foreign_dialers_neither_fill_the_log_nor_hide_lines_about_peers() {
             // Each sends another reason.
             let mut dialer = ByHand::connect(&one).await;
             let foreign = Hello { cluster: format!("of {number}"), ..hello(2, 1, 1) };
-            dialer.0.write_all(&encode_offer(Kind::Hello, &HandshakeOffer::new(foreign)).unwrap()).await.unwrap();
-            assert_eq!(dialer.read_frame(HANDSHAKE_FORMAT).await.0, Kind::Refuse);
+            dialer.0.write_all(&encode_offer(FrameKind::Hello, &HandshakeOffer::new(foreign)).unwrap()).await.unwrap();
+            assert_eq!(dialer.read_frame(HANDSHAKE_FORMAT).await.0, FrameKind::Refuse);
         }
         let two = Start { cluster: "other", ..Start::new(2) }.node();
         one.network.set_peer(2, &two.address());
@@ -622,7 +622,7 @@ fn garbage_is_dropped_while_others_go_on() {
         huge.0.write_all(&[0xff, 0xff, 0xff, 0xff, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0]).await.unwrap();
         let mut half = ByHand::connect(&one).await;
         half.0
-            .write_all(&encode_offer(Kind::Hello, &HandshakeOffer::new(hello(9, 1, 1))).unwrap()[..40])
+            .write_all(&encode_offer(FrameKind::Hello, &HandshakeOffer::new(hello(9, 1, 1))).unwrap()[..40])
             .await
             .unwrap();
         let mut silent = ByHand::connect(&one).await;
@@ -659,28 +659,28 @@ fn a_peer_that_breaks_the_protocol_is_dropped_while_others_go_on() {
             end(&mut bytes, begun, usize::MAX).unwrap();
             bytes
         };
-        let mut huge = frame(PROTOCOL_VERSION, Kind::Raft, b"");
+        let mut huge = frame(PROTOCOL_VERSION, FrameKind::Raft, b"");
         huge[..4].copy_from_slice(&u32::MAX.to_le_bytes());
-        let mut unknown = frame(PROTOCOL_VERSION, Kind::Raft, b"");
+        let mut unknown = frame(PROTOCOL_VERSION, FrameKind::Raft, b"");
         unknown[5] = 99;
         let cases = [
             (huge, "1048576"),
             (unknown, "unknown kind 99"),
-            (frame(7, Kind::Raft, b""), "version 7"),
-            (frame(PROTOCOL_VERSION, Kind::Raft, &[0xff; 20]), "damaged"),
-            (frame(PROTOCOL_VERSION, Kind::Raft, &[0; 10_000]), "memory"),
-            (frame(PROTOCOL_VERSION, Kind::Propose, &[0xff; 20]), "damaged"),
-            (frame(PROTOCOL_VERSION, Kind::Rejected, &[0xff; 20]), "damaged"),
-            (frame(PROTOCOL_VERSION, Kind::Hello, b""), "Hello"),
-            (frame(PROTOCOL_VERSION, Kind::SnapshotBegin, b""), "SnapshotBegin"),
-            (frame(PROTOCOL_VERSION, Kind::SnapshotData, b""), "SnapshotData"),
-            (frame(PROTOCOL_VERSION, Kind::SnapshotDone, b""), "SnapshotDone"),
-            (frame(PROTOCOL_VERSION, Kind::Dropped, &[0xff; 20]), "damaged"),
-            (frame(PROTOCOL_VERSION, Kind::Durable, &[1]), "shorter"),
+            (frame(7, FrameKind::Raft, b""), "version 7"),
+            (frame(PROTOCOL_VERSION, FrameKind::Raft, &[0xff; 20]), "damaged"),
+            (frame(PROTOCOL_VERSION, FrameKind::Raft, &[0; 10_000]), "memory"),
+            (frame(PROTOCOL_VERSION, FrameKind::Propose, &[0xff; 20]), "damaged"),
+            (frame(PROTOCOL_VERSION, FrameKind::Rejected, &[0xff; 20]), "damaged"),
+            (frame(PROTOCOL_VERSION, FrameKind::Hello, b""), "Hello"),
+            (frame(PROTOCOL_VERSION, FrameKind::SnapshotBegin, b""), "SnapshotBegin"),
+            (frame(PROTOCOL_VERSION, FrameKind::SnapshotData, b""), "SnapshotData"),
+            (frame(PROTOCOL_VERSION, FrameKind::SnapshotDone, b""), "SnapshotDone"),
+            (frame(PROTOCOL_VERSION, FrameKind::Dropped, &[0xff; 20]), "damaged"),
+            (frame(PROTOCOL_VERSION, FrameKind::Durable, &[1]), "shorter"),
         ];
         for (bytes, expected) in cases {
             let (mut dialer, kind, _) = ByHand::handshake(&one, 3, 1).await;
-            assert_eq!(kind, Kind::Welcome);
+            assert_eq!(kind, FrameKind::Welcome);
             one.up(3).await;
             dialer.0.write_all(&bytes).await.unwrap();
             let reason = one.down(3).await;
@@ -764,8 +764,8 @@ fn dialers_at_one_address_do_not_crowd_out_those_at_another() {
             assert!(open.0.try_read(&mut byte).is_err());
         }
         let offer = HandshakeOffer::new(hello(2, 1, 1));
-        early.0.write_all(&encode_offer(Kind::Hello, &offer).unwrap()).await.unwrap();
-        assert_eq!(early.read_frame(HANDSHAKE_FORMAT).await.0, Kind::Welcome);
+        early.0.write_all(&encode_offer(FrameKind::Hello, &offer).unwrap()).await.unwrap();
+        assert_eq!(early.read_frame(HANDSHAKE_FORMAT).await.0, FrameKind::Welcome);
     });
 }
 
@@ -787,7 +787,7 @@ fn a_peer_that_closes_in_order_is_known_to_have_done_so() {
             one.stop().await;
             assert_eq!(two.raft(1, 1).await[0].index, 9, "what was sent before arrives");
             let ended = two.until("Down", |event| match event {
-                Event::Down { peer: 1, reason, clean } => Some((reason, clean)),
+                NetworkEvent::Down { peer: 1, reason, clean } => Some((reason, clean)),
                 _ => None,
             });
             let (reason, ended_clean) = ended.await;
@@ -911,8 +911,8 @@ impl Node {
     /// Raft messages in the next batch, which may be empty.
     fn raft_now(&mut self) -> usize {
         self.events.take(&mut self.batch);
-        let count = |event: &Event| match event {
-            Event::Raft { messages, .. } => messages.len(),
+        let count = |event: &NetworkEvent| match event {
+            NetworkEvent::Raft { messages, .. } => messages.len(),
             _ => 0,
         };
         self.batch.iter().map(count).sum()
@@ -955,7 +955,7 @@ fn connections_of_an_earlier_boot_are_closed() {
         let (mut straggler, ..) = ByHand::handshake(&one, 2, 1).await;
         straggler.ended().await;
         one.send_now(2, 3);
-        assert_eq!(second.read_frame(PROTOCOL_VERSION).await.0, Kind::Raft);
+        assert_eq!(second.read_frame(PROTOCOL_VERSION).await.0, FrameKind::Raft);
     });
 }
 
@@ -971,22 +971,22 @@ fn the_newest_inbound_connection_is_the_route_and_their_number_is_bounded() {
         }
         one.up(2).await;
         for _ in 0..2 {
-            one.until("Routed", |event| matches!(event, Event::Routed { peer: 2, .. }).then_some(())).await;
+            one.until("Routed", |event| matches!(event, NetworkEvent::Routed { peer: 2, .. }).then_some(())).await;
         }
         connections[0].ended().await;
         one.send_now(2, 1);
-        assert_eq!(connections[2].read_frame(PROTOCOL_VERSION).await.0, Kind::Raft);
+        assert_eq!(connections[2].read_frame(PROTOCOL_VERSION).await.0, FrameKind::Raft);
         // When the route ends, the previous connection becomes the route.
         drop(connections.pop());
         let lost = one
             .until("Routed", |event| match event {
-                Event::Routed { peer: 2, lost, .. } => Some(lost),
+                NetworkEvent::Routed { peer: 2, lost, .. } => Some(lost),
                 _ => None,
             })
             .await;
         assert!(lost);
         one.send_now(2, 2);
-        assert_eq!(connections[1].read_frame(PROTOCOL_VERSION).await.0, Kind::Raft);
+        assert_eq!(connections[1].read_frame(PROTOCOL_VERSION).await.0, FrameKind::Raft);
     });
 }
 
@@ -1011,9 +1011,9 @@ fn a_node_of_a_newer_protocol_is_sent_the_versions() {
         let mut one = Start::new(1).node();
         let mut newer = ByHand::connect(&one).await;
         let offer = HandshakeOffer { hello: hello(2, 1, 1), version_min: 8, version_max: 9 };
-        newer.0.write_all(&encode_offer(Kind::Hello, &offer).unwrap()).await.unwrap();
+        newer.0.write_all(&encode_offer(FrameKind::Hello, &offer).unwrap()).await.unwrap();
         let (kind, body) = newer.read_frame(HANDSHAKE_FORMAT).await;
-        assert_eq!(kind, Kind::Refuse);
+        assert_eq!(kind, FrameKind::Refuse);
         let refusal = decode_refusal(&body).unwrap();
         assert_eq!(refusal.code, RefusalCode::Version);
         assert!(refusal.reason.contains("8 to 9"), "{refusal}");
@@ -1021,9 +1021,9 @@ fn a_node_of_a_newer_protocol_is_sent_the_versions() {
         // A node that also supports our version is admitted, and gets our Hello.
         let mut both = ByHand::connect(&one).await;
         let offer = HandshakeOffer { version_min: 1, ..offer };
-        both.0.write_all(&encode_offer(Kind::Hello, &offer).unwrap()).await.unwrap();
+        both.0.write_all(&encode_offer(FrameKind::Hello, &offer).unwrap()).await.unwrap();
         let (kind, body) = both.read_frame(HANDSHAKE_FORMAT).await;
-        assert_eq!(kind, Kind::Welcome);
+        assert_eq!(kind, FrameKind::Welcome);
         assert_eq!(decode_offer(kind, &body).unwrap().hello, expected_hello(1, 2, 1));
     });
 }

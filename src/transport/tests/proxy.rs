@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::spawn_local;
 
 use crate::transport::handshake::{decode_offer, Role};
-use crate::transport::wire::{Header, Kind, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
+use crate::transport::wire::{FrameKind, Header, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
 
 /// A fault on one connection. Bytes are counted from the end of the handshake.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -70,7 +70,7 @@ async fn pass(dialer: TcpStream, target: SocketAddr, mishaps: Mishaps) -> std::i
     let (mut from_dialer, to_dialer) = dialer.into_split();
     let (mut from_acceptor, mut to_acceptor) = acceptor.into_split();
     let hello = frame(&mut from_dialer).await?;
-    let role = decode_offer(Kind::Hello, &hello[HEADER_LEN..]).map(|offer| offer.hello.role);
+    let role = decode_offer(FrameKind::Hello, &hello[HEADER_LEN..]).map(|offer| offer.hello.role);
     to_acceptor.write_all(&hello).await?;
     let mut mishap = None;
     let mut to_dialer = to_dialer;

@@ -54,7 +54,7 @@ impl Node {
 
     pub(super) async fn sent(&mut self) -> (NodeId, u64, Result<(), String>) {
         self.until("SnapshotSent", |event| match event {
-            Event::SnapshotSent { to, group: 1, index, outcome } => Some((to, index, outcome)),
+            NetworkEvent::SnapshotSent { to, group: 1, index, outcome } => Some((to, index, outcome)),
             _ => None,
         })
         .await
@@ -62,7 +62,7 @@ impl Node {
 
     async fn received(&mut self) -> (NodeId, GroupId, Message, Arc<dyn SnapshotFile>) {
         self.until("SnapshotReceived", |event| match event {
-            Event::SnapshotReceived { from, group, message, file } => Some((from, group, *message, file)),
+            NetworkEvent::SnapshotReceived { from, group, message, file } => Some((from, group, *message, file)),
             _ => None,
         })
         .await
@@ -77,10 +77,12 @@ impl Node {
     }
 
     /// The remaining events about snapshots.
-    fn more_about_snapshots(&mut self) -> Vec<Event> {
+    fn more_about_snapshots(&mut self) -> Vec<NetworkEvent> {
         self.events.take(&mut self.batch);
         self.seen.extend(self.batch.drain(..));
-        let is_about = |event: &Event| matches!(event, Event::SnapshotSent { .. } | Event::SnapshotReceived { .. });
+        let is_about = |event: &NetworkEvent| {
+            matches!(event, NetworkEvent::SnapshotSent { .. } | NetworkEvent::SnapshotReceived { .. })
+        };
         self.seen.drain(..).filter(is_about).collect()
     }
 }
@@ -100,7 +102,7 @@ impl ByHand {
     async fn for_snapshot(to: &Node, from: NodeId) -> Self {
         let (this, kind, body) =
             Self::handshake_with(to, Hello { role: Role::Snapshot, ..hello(from, to.id, 1) }).await;
-        assert_eq!(kind, Kind::Welcome, "{:?}", decode_refusal(&body));
+        assert_eq!(kind, FrameKind::Welcome, "{:?}", decode_refusal(&body));
         this
     }
 
@@ -117,7 +119,7 @@ impl ByHand {
 
     async fn offset(&mut self) -> u64 {
         let (kind, body) = self.read_frame(PROTOCOL_VERSION).await;
-        assert_eq!(kind, Kind::SnapshotOffset, "{:?}", decode_refusal(&body));
+        assert_eq!(kind, FrameKind::SnapshotOffset, "{:?}", decode_refusal(&body));
         decode_offset(&body).unwrap()
     }
 
@@ -125,8 +127,8 @@ impl ByHand {
     async fn refused(&mut self) -> Refusal {
         loop {
             match self.read_frame(PROTOCOL_VERSION).await {
-                (Kind::Refuse, body) => return decode_refusal(&body).unwrap(),
-                (Kind::SnapshotOffset | Kind::SnapshotWait, _) => {}
+                (FrameKind::Refuse, body) => return decode_refusal(&body).unwrap(),
+                (FrameKind::SnapshotOffset | FrameKind::SnapshotWait, _) => {}
                 (other, _) => panic!("{other:?} instead of a refusal"),
             }
         }
@@ -142,7 +144,7 @@ impl ByHand {
             // Connections for other roles are dropped.
             if theirs.role == wanted {
                 let offer = HandshakeOffer::new(Hello { role, ..hello(2, theirs.from, 1) });
-                this.send_frame(&encode_offer(Kind::Welcome, &offer).unwrap()).await;
+                this.send_frame(&encode_offer(FrameKind::Welcome, &offer).unwrap()).await;
                 return this;
             }
         }
@@ -168,7 +170,9 @@ fn a_snapshot_arrives_whole_and_disturbs_no_route() {
             node.events.take(&mut node.batch);
             let others: Vec<_> = node.seen.drain(..).chain(node.batch.drain(..)).collect();
             assert!(
-                !others.iter().any(|event| matches!(event, Event::Down { .. } | Event::SnapshotSent { .. })),
+                !others
+                    .iter()
+                    .any(|event| matches!(event, NetworkEvent::Down { .. } | NetworkEvent::SnapshotSent { .. })),
                 "{others:?}"
             );
         }
@@ -244,7 +248,9 @@ fn a_transfer_goes_on_where_its_connection_broke_at_any_frame_and_within() {
             two.receives(1, &file).await;
             // If the last frame was lost, the receiver reports the snapshot again.
             for event in two.more_about_snapshots() {
-                assert!(matches!(event, Event::SnapshotReceived { file: again, .. } if again.name() == file.name()));
+                assert!(
+                    matches!(event, NetworkEvent::SnapshotReceived { file: again, .. } if again.name() == file.name())
+                );
                 assert!(matches!(cut, Mishap::CutAnswers(_)) || *cut == all_passed, "{cut:?}");
             }
             assert_eq!(mishaps.connections(), 2, "{cut:?}");
@@ -330,7 +336,7 @@ fn another_snapshot_takes_the_place_of_the_one_under_way_and_the_same_one_does_n
         two.store.hang(false);
         // The first one may have been received completely.
         two.until("the second", |event| match event {
-            Event::SnapshotReceived { file, .. } if file.name() == second.name() => Some(()),
+            NetworkEvent::SnapshotReceived { file, .. } if file.name() == second.name() => Some(()),
             _ => None,
         })
         .await;
@@ -362,7 +368,7 @@ fn a_leader_of_a_new_term_goes_on_with_the_file_under_way() {
         // The earlier message may already have been sent with the whole file.
         let message = message_of(1, 2, 6, file.name());
         two.until("the new message", |event| match event {
-            Event::SnapshotReceived { message: came, .. } => (*came == message).then_some(()),
+            NetworkEvent::SnapshotReceived { message: came, .. } => (*came == message).then_some(()),
             _ => None,
         })
         .await;
@@ -433,11 +439,11 @@ fn a_refused_peer_can_send_no_snapshot() {
             (snapshot(hello(1, 1, 1)), RefusalCode::SelfConnection),
         ] {
             let (_, kind, body) = ByHand::handshake_with(&one, theirs).await;
-            assert_eq!((kind, decode_refusal(&body).unwrap().code), (Kind::Refuse, code));
+            assert_eq!((kind, decode_refusal(&body).unwrap().code), (FrameKind::Refuse, code));
         }
         one.gate.refused.borrow_mut().push(2);
         let (_, kind, body) = ByHand::handshake_with(&one, snapshot(hello(2, 1, 1))).await;
-        assert_eq!((kind, decode_refusal(&body).unwrap().code), (Kind::Refuse, RefusalCode::NotAMember));
+        assert_eq!((kind, decode_refusal(&body).unwrap().code), (FrameKind::Refuse, RefusalCode::NotAMember));
     });
 }
 
@@ -461,7 +467,7 @@ fn an_acceptor_that_knows_no_snapshots_is_refused_by_the_sender() {
         one.send_file(2, &TestFile::of(70, 500));
         let mut peer = ByHand::answer(&listener, Role::Snapshot, Role::Peer).await;
         let (kind, body) = peer.read_frame(HANDSHAKE_FORMAT).await;
-        assert_eq!((kind, decode_refusal(&body).unwrap().code), (Kind::Refuse, RefusalCode::Role));
+        assert_eq!((kind, decode_refusal(&body).unwrap().code), (FrameKind::Refuse, RefusalCode::Role));
         let (_, _, outcome) = one.sent().await;
         assert!(outcome.is_err_and(|reason| reason.contains("for a Snapshot's, not a Peer's")));
     });
@@ -615,8 +621,8 @@ fn ordinary_messages_go_on_while_a_large_file_is_sent() {
             two.raft(1, 1).await;
             two.send_now(1, took.len() as u64);
             one.until("the answer", |event| match event {
-                Event::Raft { .. } => Some(()),
-                Event::SnapshotSent { outcome, .. } => {
+                NetworkEvent::Raft { .. } => Some(()),
+                NetworkEvent::SnapshotSent { outcome, .. } => {
                     assert_eq!(outcome, Ok(()));
                     is_sent = true;
                     None
@@ -766,7 +772,7 @@ fn a_newer_connection_of_the_same_peer_replaces_a_half_dead_one() {
         assert_eq!(second.offset().await, 300);
         second.send_frame(&encode_data(1, 300, &file.bytes[300..]).unwrap()).await;
         assert_eq!(second.offset().await, 500);
-        assert_eq!(second.read_frame(PROTOCOL_VERSION).await, (Kind::SnapshotDone, vec![]));
+        assert_eq!(second.read_frame(PROTOCOL_VERSION).await, (FrameKind::SnapshotDone, vec![]));
         one.receives(2, &file).await;
         assert_eq!((one.store.most_open(), one.store.written()), (1, 500));
     });
@@ -856,7 +862,7 @@ fn a_receiver_that_breaks_the_protocol_does_no_harm() {
             let mut answered = ByHand::answer(&listener, Role::Snapshot, Role::Snapshot).await;
             answered.read_frame(HANDSHAKE_FORMAT).await;
             let (kind, body) = answered.read_frame(PROTOCOL_VERSION).await;
-            assert_eq!(kind, Kind::SnapshotBegin);
+            assert_eq!(kind, FrameKind::SnapshotBegin);
             assert_eq!(decode_begin(1, &body).unwrap().name, *file.name());
             answered.send_frame(&bytes).await;
             answered.ended().await;

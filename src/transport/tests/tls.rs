@@ -9,8 +9,8 @@ use tempfile::TempDir;
 
 use super::test_store::TestFile;
 use super::*;
-use crate::transport::admin::client::{Call, CallError};
-use crate::transport::admin::messages::{Answer, Ask, Request, Response};
+use crate::transport::admin::client::{CallError, ToolCall};
+use crate::transport::admin::messages::{AdminAsk, AdminRequest, Answer, Response};
 use crate::transport::tls::certificate::{Rights, ROLE_MARK};
 use crate::transport::tls::{Files, Tls};
 
@@ -69,7 +69,8 @@ fn start(id: NodeId, tls: impl Into<Option<Files>>) -> Start {
 
 /// Sends an operator's request over TLS, like a program without a tokio runtime.
 async fn ask(address: String, tls: impl Into<Option<Files>>) -> Result<Answer, CallError> {
-    let call = Call { address, cluster: "test".into(), ask: Ask::Snapshot(()), timeout: DEADLINE, tls: tls.into() };
+    let call =
+        ToolCall { address, cluster: "test".into(), ask: AdminAsk::Snapshot(()), timeout: DEADLINE, tls: tls.into() };
     let asking = tokio::task::spawn_blocking(move || call.run(&AtomicBool::new(false)));
     soon("a tool's answer", asking).await.unwrap()
 }
@@ -112,8 +113,8 @@ fn apart(authority: &Authority, two: Start) -> [(String, Vec<String>); 2] {
         }
         for ((node, peer), trouble) in nodes.iter_mut().zip([2, 1]).zip(&mut troubles) {
             let event = node.until("a refusal", |event| match event {
-                Event::Refused { dialled: true, code, .. } => Some(Ok(code)),
-                Event::Up { peer, .. } => Some(Err(peer)),
+                NetworkEvent::Refused { dialled: true, code, .. } => Some(Ok(code)),
+                NetworkEvent::Up { peer, .. } => Some(Err(peer)),
                 _ => None,
             });
             event.await.expect("no node is admitted");
@@ -206,7 +207,7 @@ fn operators_need_a_certificate_of_their_own() {
             );
         }
         let asking = tokio::task::spawn_local(ask(node.address(), authority.files_for("operator", limited("admin"))));
-        let (connection, Request { number, .. }) = node.asked().await;
+        let (connection, AdminRequest { number, .. }) = node.asked().await;
         node.network.answer(connection, &Response { number, answer: Some(Answer::Snapshot(7)) });
         assert_eq!(soon("the answer", asking).await.unwrap(), Ok(Answer::Snapshot(7)));
 
@@ -266,8 +267,11 @@ fn new_certificates_are_used_from_the_next_connection_on_and_those_that_are_up_s
                     while !asking.is_finished() {
                         one.events.take(&mut one.batch);
                         for event in one.batch.drain(..) {
-                            assert!(!matches!(event, Event::Down { .. } | Event::Routed { .. }), "{event:?}");
-                            if let Event::Asked { connection, request: Request { number, .. } } = event {
+                            assert!(
+                                !matches!(event, NetworkEvent::Down { .. } | NetworkEvent::Routed { .. }),
+                                "{event:?}"
+                            );
+                            if let NetworkEvent::Asked { connection, request: AdminRequest { number, .. } } = event {
                                 one.network.answer(connection, &Response { number, answer: Some(Answer::Snapshot(7)) });
                             }
                         }

@@ -70,13 +70,13 @@ pub enum TlsError {
 }
 
 #[derive(Clone, PartialEq, Eq)]
-struct Contents {
+struct PemContents {
     own: Option<(Vec<u8>, Vec<u8>)>,
     ca: Vec<u8>,
 }
 
 impl Files {
-    fn read(&self) -> Result<Contents, TlsError> {
+    fn read(&self) -> Result<PemContents, TlsError> {
         let read = |field, path: &PathBuf| {
             fs::read(path).map_err(|error| self.wrong(field, format!("the file cannot be read: {error}")))
         };
@@ -84,7 +84,7 @@ impl Files {
             (Some(cert), Some(key)) => Some((read("cert", cert)?, read("key", key)?)),
             _ => None,
         };
-        Ok(Contents { own, ca: read("ca", &self.ca)? })
+        Ok(PemContents { own, ca: read("ca", &self.ca)? })
     }
 
     fn wrong(&self, field: &'static str, problem: impl Into<String>) -> TlsError {
@@ -104,7 +104,7 @@ impl Files {
         self.client_with(&self.read()?)
     }
 
-    fn client_with(&self, contents: &Contents) -> Result<Arc<ClientConfig>, TlsError> {
+    fn client_with(&self, contents: &PemContents) -> Result<Arc<ClientConfig>, TlsError> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(|error| self.wrong("ca", error.to_string()))?
@@ -117,7 +117,7 @@ impl Files {
         Ok(Arc::new(config))
     }
 
-    fn server_with(&self, contents: &Contents) -> Result<Arc<ServerConfig>, TlsError> {
+    fn server_with(&self, contents: &PemContents) -> Result<Arc<ServerConfig>, TlsError> {
         let (chain, key) = self.own(contents)?.ok_or(TlsError::NoCertificate("a node"))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(self.roots(contents)?, provider());
         let verifier = match self.anonymous {
@@ -135,7 +135,7 @@ impl Files {
         Ok(Arc::new(config))
     }
 
-    fn roots(&self, contents: &Contents) -> Result<Arc<RootCertStore>, TlsError> {
+    fn roots(&self, contents: &PemContents) -> Result<Arc<RootCertStore>, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates("ca", &contents.ca)? {
             roots.add(certificate).map_err(|error| self.wrong("ca", format!("it is no CA's certificate: {error}")))?;
@@ -147,7 +147,7 @@ impl Files {
         pem::certificates(pem).map_err(|problem| self.wrong(field, problem))
     }
 
-    fn own(&self, contents: &Contents) -> Result<Option<Own>, TlsError> {
+    fn own(&self, contents: &PemContents) -> Result<Option<Own>, TlsError> {
         let Some((cert, key)) = &contents.own else { return Ok(None) };
         let chain = self.certificates("cert", cert)?;
         Ok(Some((chain, pem::private_key(key).map_err(|problem| self.wrong("key", problem))?)))
@@ -202,7 +202,7 @@ pub struct Configs {
 }
 
 impl Configs {
-    fn new(files: &Files, contents: &Contents) -> Result<Self, TlsError> {
+    fn new(files: &Files, contents: &PemContents) -> Result<Self, TlsError> {
         let (server, client) = (files.server_with(contents)?, files.client_with(contents)?);
         let (chain, _) = files.own(contents)?.ok_or(TlsError::NoCertificate("a node"))?;
         let ca = files.certificates("ca", &contents.ca)?;
@@ -217,13 +217,13 @@ impl Configs {
 /// A node's certificates. They are read again when their files change.
 pub struct Tls {
     files: Arc<Files>,
-    state: RefCell<State>,
+    state: RefCell<LoadedFiles>,
 }
 
-struct State {
+struct LoadedFiles {
     configs: Configs,
     /// The last contents of the files, whether usable or not.
-    seen: Result<Contents, TlsError>,
+    seen: Result<PemContents, TlsError>,
     checked_at: Instant,
 }
 
@@ -235,7 +235,7 @@ impl Tls {
     pub fn new(files: Files) -> Result<Self, TlsError> {
         let contents = files.read()?;
         let configs = Configs::new(&files, &contents)?;
-        let state = RefCell::new(State { configs, seen: Ok(contents), checked_at: Instant::now() });
+        let state = RefCell::new(LoadedFiles { configs, seen: Ok(contents), checked_at: Instant::now() });
         Ok(Self { files: Arc::new(files), state })
     }
 
@@ -310,7 +310,7 @@ impl Tls {
 
 /// The result of a check of the files.
 pub struct FileCheck {
-    now: Result<Contents, TlsError>,
+    now: Result<PemContents, TlsError>,
     /// The new configurations, if the files have changed.
     configs: Option<Result<Configs, TlsError>>,
 }

@@ -15,7 +15,7 @@ use crate::transport::handshake::io::linger;
 use crate::transport::handshake::{Refusal, RefusalCode};
 use crate::transport::peer::peers::Peers;
 use crate::transport::tls::certificate::{self, wrong_name, Rights};
-use crate::transport::tls::stream::Stream;
+use crate::transport::tls::stream::MaybeTlsStream;
 use crate::transport::tls::{Configs, Tls};
 
 /// How often the certificate files are checked while there are no new connections.
@@ -156,7 +156,7 @@ pub(in crate::transport) async fn accept(
     tls: &Tls,
     socket: TcpStream,
     front: &[u8],
-) -> Result<Stream, TlsHandshakeError> {
+) -> Result<MaybeTlsStream, TlsHandshakeError> {
     let acceptor = TlsAcceptor::from(configs(peers, tls).await.server);
     let mut begun = Ok(());
     let accepting = acceptor.accept_with(socket, |session| {
@@ -168,7 +168,7 @@ pub(in crate::transport) async fn accept(
     let accepted = accepting.into_fallible().await;
     begun?;
     match accepted {
-        Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
+        Ok(stream) => Ok(MaybeTlsStream::Tls(Box::new(stream.into()))),
         Err((error, socket)) => Err(close(socket, error).await),
     }
 }
@@ -179,7 +179,7 @@ pub(in crate::transport) async fn dial(
     tls: &Tls,
     socket: TcpStream,
     address: &str,
-) -> Result<Stream, TlsHandshakeError> {
+) -> Result<MaybeTlsStream, TlsHandshakeError> {
     let name = certificate::name_of(address)?;
     dial_with(configs(peers, tls).await.client, socket, name).await
 }
@@ -189,16 +189,16 @@ pub(in crate::transport) async fn dial_with(
     config: Arc<ClientConfig>,
     socket: TcpStream,
     name: ServerName<'static>,
-) -> Result<Stream, TlsHandshakeError> {
+) -> Result<MaybeTlsStream, TlsHandshakeError> {
     match TlsConnector::from(config).connect(name, socket).into_fallible().await {
-        Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
+        Ok(stream) => Ok(MaybeTlsStream::Tls(Box::new(stream.into()))),
         Err((error, socket)) => Err(close(socket, error).await),
     }
 }
 
 /// Waits until the other side has read the alert, then closes the connection.
 async fn close(socket: TcpStream, error: io::Error) -> TlsHandshakeError {
-    linger(&mut Stream::Plain(socket)).await;
+    linger(&mut MaybeTlsStream::Plain(socket)).await;
     error.into()
 }
 
@@ -206,15 +206,15 @@ async fn close(socket: TcpStream, error: io::Error) -> TlsHandshakeError {
 ///
 /// # Errors
 /// This node uses TLS, and the connection does not.
-pub(in crate::transport) fn rights(peers: &Peers, stream: &Stream) -> Result<Rights, Refusal> {
+pub(in crate::transport) fn rights(peers: &Peers, stream: &MaybeTlsStream) -> Result<Rights, Refusal> {
     match (&peers.options.tls, stream, stream.certificate()) {
         (None, ..) => Ok(Rights::ALL),
-        (Some(_), Stream::Plain(_), _) => {
+        (Some(_), MaybeTlsStream::Plain(_), _) => {
             let reason =
                 format!("node {} takes connections with TLS only: start the other side with tls=, too", peers.me);
             Err(Refusal::new(RefusalCode::Certificate, reason))
         }
-        (Some(_), Stream::Tls(_), Some(certificate)) => Ok(certificate::rights_of(certificate)),
-        (Some(tls), Stream::Tls(_), None) => Ok(tls.anonymous()),
+        (Some(_), MaybeTlsStream::Tls(_), Some(certificate)) => Ok(certificate::rights_of(certificate)),
+        (Some(tls), MaybeTlsStream::Tls(_), None) => Ok(tls.anonymous()),
     }
 }

@@ -10,12 +10,12 @@ const RECORD_BYTES_MAX: usize = 16 << 10;
 const KEPT_CAPACITY_MAX: usize = 1 << 20;
 
 /// The TLS state of one connection. Encrypted data must be written in the order in which it was encrypted.
-pub(in crate::transport) struct Session {
+pub(in crate::transport) struct TlsSession {
     tls: rustls::Connection,
     sealed: Vec<u8>,
 }
 
-impl Session {
+impl TlsSession {
     pub fn new(tls: rustls::Connection) -> Self {
         Self { tls, sealed: Vec::new() }
     }
@@ -78,7 +78,7 @@ mod tests {
     use crate::transport::tls::Tls;
 
     /// Both sides of a connection after its handshake.
-    fn pair() -> (Session, Session) {
+    fn pair() -> (TlsSession, TlsSession) {
         let authority = Authority::new();
         let configs = Tls::new(authority.files(1)).unwrap().configs();
         let mut client = ClientConnection::new(configs.client, name_of("127.0.0.1:1").unwrap()).unwrap();
@@ -95,7 +95,7 @@ mod tests {
                 client.process_new_packets().unwrap();
             }
         }
-        (Session::new(client.into()), Session::new(server.into()))
+        (TlsSession::new(client.into()), TlsSession::new(server.into()))
     }
 
     #[test]

@@ -11,10 +11,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 use crate::transport::client::duplex;
-use crate::transport::tls::session::Session;
+use crate::transport::tls::session::TlsSession;
 
 /// A TCP connection, encrypted or not. Written data may stay in a buffer until a flush: [`send`] writes and flushes.
-pub(in crate::transport) enum Stream {
+pub(in crate::transport) enum MaybeTlsStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
@@ -25,7 +25,7 @@ pub(in crate::transport) async fn send(stream: &mut (impl AsyncWrite + Unpin), f
     stream.flush().await
 }
 
-impl Stream {
+impl MaybeTlsStream {
     pub fn socket(&self) -> &TcpStream {
         match self {
             Self::Plain(socket) => socket,
@@ -42,7 +42,7 @@ impl Stream {
     }
 
     /// The socket, and its TLS session if there is one.
-    pub fn into_parts(self) -> (TcpStream, Option<Session>) {
+    pub fn into_parts(self) -> (TcpStream, Option<TlsSession>) {
         let stream = match self {
             Self::Plain(socket) => return (socket, None),
             Self::Tls(stream) => *stream,
@@ -57,10 +57,10 @@ impl Stream {
                 (socket, tls.into())
             }
         };
-        (socket, Some(Session::new(tls)))
+        (socket, Some(TlsSession::new(tls)))
     }
 
-    fn inner(self: Pin<&mut Self>) -> Pin<&mut dyn duplex::Stream> {
+    fn inner(self: Pin<&mut Self>) -> Pin<&mut dyn duplex::ClientStream> {
         match self.get_mut() {
             Self::Plain(socket) => Pin::new(socket),
             Self::Tls(stream) => Pin::new(stream),
@@ -68,13 +68,13 @@ impl Stream {
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for MaybeTlsStream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.inner().poll_read(context, into)
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for MaybeTlsStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.inner().poll_write(context, bytes)
     }

@@ -4,7 +4,7 @@ use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::{Header, Kind, WireError, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
+use super::{FrameKind, Header, WireError, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
 
 /// Why no frame could be read.
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +35,7 @@ pub(in crate::transport) async fn read_frame(
 /// Reads exactly one frame of a handshake. What follows belongs to the connection's reader.
 pub(in crate::transport) async fn read_handshake(
     stream: &mut (impl AsyncRead + Unpin),
-) -> Result<(Kind, Vec<u8>), FrameError> {
+) -> Result<(FrameKind, Vec<u8>), FrameError> {
     let mut body = Vec::new();
     let header = read_frame(stream, HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX, &mut body).await?;
     Ok((header.kind, body))

@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | 0 | 4 | length of the body |
 //! | 4 | 1 | protocol version: [`HANDSHAKE_FORMAT`] in a handshake, then the version agreed on |
-//! | 5 | 1 | kind, [`Kind`] |
+//! | 5 | 1 | kind, [`FrameKind`] |
 //! | 6 | 8 | group, 0 where a frame belongs to no group |
 //! | 14 | length | body |
 //!
@@ -55,7 +55,7 @@ const CONF_STATE_FACTOR: usize = 16;
 /// The kinds of frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(u8)]
-pub enum Kind {
+pub enum FrameKind {
     /// The dialer's first frame, [`super::handshake`].
     Hello = 1,
     /// The acceptor's answer to a Hello that it admits.
@@ -134,12 +134,12 @@ pub enum WireError {
     Kind(u8),
     /// This kind is not allowed here.
     #[error("a {0:?} frame came where none is allowed: the peer does not follow the protocol")]
-    Unexpected(Kind),
+    Unexpected(FrameKind),
     /// The body does not match its kind.
     #[error("the body of a {kind:?} frame is damaged: {problem}")]
     Body {
         /// The frame's kind.
-        kind: Kind,
+        kind: FrameKind,
         /// What is wrong with it.
         problem: String,
     },
@@ -158,7 +158,7 @@ pub struct Header {
     /// The length of the body.
     pub body_len: usize,
     /// The kind of the body.
-    pub kind: Kind,
+    pub kind: FrameKind,
     /// The group to which the frame belongs.
     pub group: GroupId,
 }
@@ -178,7 +178,7 @@ impl Header {
         if found != version {
             return Err(WireError::Version { found, expected: version });
         }
-        let kind = Kind::from_i32(kind.into()).ok_or(WireError::Kind(kind))?;
+        let kind = FrameKind::from_i32(kind.into()).ok_or(WireError::Kind(kind))?;
         Ok(Some(Self { body_len: announced, kind, group: u64::from_le_bytes(group) }))
     }
 
@@ -190,7 +190,7 @@ impl Header {
     pub fn decode_open(bytes: &[u8], version: u8, body_bytes_max: usize) -> Result<Option<Self>, WireError> {
         Self::decode(bytes, version, body_bytes_max).or_else(|error| {
             match Self::decode(bytes, HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX) {
-                Ok(Some(header)) if header.kind == Kind::Refuse => Ok(Some(header)),
+                Ok(Some(header)) if header.kind == FrameKind::Refuse => Ok(Some(header)),
                 _ => Err(error),
             }
         })
@@ -198,7 +198,7 @@ impl Header {
 }
 
 /// Starts a frame at the end of `buffer`. Pass the returned position to [`end`] once the body is written.
-pub fn begin(buffer: &mut Vec<u8>, version: u8, kind: Kind, group: GroupId) -> usize {
+pub fn begin(buffer: &mut Vec<u8>, version: u8, kind: FrameKind, group: GroupId) -> usize {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; 4]);
     buffer.push(version);
@@ -230,7 +230,7 @@ pub fn end(buffer: &mut Vec<u8>, start: usize, body_bytes_max: usize) -> Result<
 /// Encodes a whole frame, whose body `put` appends.
 pub(super) fn frame(
     version: u8,
-    kind: Kind,
+    kind: FrameKind,
     group: GroupId,
     body_bytes_max: usize,
     put: impl FnOnce(&mut Vec<u8>),
@@ -243,7 +243,7 @@ pub(super) fn frame(
 }
 
 /// Encodes a whole frame with this short body.
-pub(super) fn short_frame(kind: Kind, group: GroupId, body: &[u8]) -> Vec<u8> {
+pub(super) fn short_frame(kind: FrameKind, group: GroupId, body: &[u8]) -> Vec<u8> {
     // A short body always fits.
     frame(PROTOCOL_VERSION, kind, group, body.len(), |buffer| buffer.extend_from_slice(body)).unwrap_or_default()
 }
@@ -281,7 +281,7 @@ pub fn put_message(buffer: &mut Vec<u8>, message: &Message, size: Size) {
 /// # Errors
 /// The body is not a sequence of messages, or weighs more than `weight_max`.
 pub fn decode_raft(mut body: &[u8], weight_max: usize) -> Result<(Vec<Message>, usize), WireError> {
-    let damaged = |problem: &str| WireError::Body { kind: Kind::Raft, problem: problem.to_owned() };
+    let damaged = |problem: &str| WireError::Body { kind: FrameKind::Raft, problem: problem.to_owned() };
     let mut messages = Vec::new();
     let mut weight = 0_usize;
     while !body.is_empty() {
@@ -290,13 +290,13 @@ pub fn decode_raft(mut body: &[u8], weight_max: usize) -> Result<(Vec<Message>, 
         if weight > weight_max {
             return Err(WireError::TooHeavy { limit: weight_max });
         }
-        messages.push(decode_message(Kind::Raft, bytes)?);
+        messages.push(decode_message(FrameKind::Raft, bytes)?);
     }
     Ok((messages, weight))
 }
 
 /// Reads one message from a frame of this kind. Its weight was checked before.
-pub(super) fn decode_message(kind: Kind, bytes: &[u8]) -> Result<Message, WireError> {
+pub(super) fn decode_message(kind: FrameKind, bytes: &[u8]) -> Result<Message, WireError> {
     let damaged = |problem: &str| WireError::Body { kind, problem: problem.to_owned() };
     let message = Message::decode(bytes).map_err(|error| damaged(&error.to_string()))?;
     if MessageType::from_i32(message.msg_type).is_none() {
@@ -392,7 +392,8 @@ pub struct Proposed {
 /// # Errors
 /// The body is not a sequence of byte strings, or weighs more than `weight_max`.
 pub fn decode_propose(body: &[u8], weight_max: usize) -> Result<Proposed, WireError> {
-    let damaged = || WireError::Body { kind: Kind::Propose, problem: "a command is longer than the frame".to_owned() };
+    let damaged =
+        || WireError::Body { kind: FrameKind::Propose, problem: "a command is longer than the frame".to_owned() };
     let (mut proposed, mut fields) = (Proposed::default(), Fields { rest: body });
     while !fields.rest.is_empty() {
         let bytes = fields.string().ok_or_else(damaged)?;
@@ -478,7 +479,10 @@ pub fn decode_rejected(body: &[u8]) -> Result<Rejected, WireError> {
         let advice = last.map_or(RetryAdvice::Later, |word| retry_advice_of(word as u8));
         Some(Rejected { boot, numbers, leader, term, reason, advice })
     };
-    read().ok_or_else(|| WireError::Body { kind: Kind::Rejected, problem: "its fields do not fit its length".into() })
+    read().ok_or_else(|| WireError::Body {
+        kind: FrameKind::Rejected,
+        problem: "its fields do not fit its length".into(),
+    })
 }
 
 /// Appends the body of a Dropped frame.
@@ -492,7 +496,8 @@ pub fn put_dropped(buffer: &mut Vec<u8>, reason: &str) {
 /// The body is damaged.
 pub fn decode_dropped(body: &[u8]) -> Result<String, WireError> {
     let reason = Fields { rest: body }.text().map(printable);
-    reason.ok_or_else(|| WireError::Body { kind: Kind::Dropped, problem: "its text does not fit its length".into() })
+    reason
+        .ok_or_else(|| WireError::Body { kind: FrameKind::Dropped, problem: "its text does not fit its length".into() })
 }
 
 /// Reads the body of a Durable frame.
@@ -501,7 +506,7 @@ pub fn decode_dropped(body: &[u8]) -> Result<String, WireError> {
 /// The body is damaged.
 pub fn decode_durable(body: &[u8]) -> Result<u64, WireError> {
     let index = Fields { rest: body }.u64();
-    index.ok_or_else(|| WireError::Body { kind: Kind::Durable, problem: "it is shorter than an index".into() })
+    index.ok_or_else(|| WireError::Body { kind: FrameKind::Durable, problem: "it is shorter than an index".into() })
 }
 
 /// Reads the body of an Alive frame.
@@ -510,7 +515,7 @@ pub fn decode_durable(body: &[u8]) -> Result<u64, WireError> {
 /// The body is damaged.
 pub fn decode_alive(body: &[u8]) -> Result<u64, WireError> {
     let wall_ns = Fields { rest: body }.u64();
-    wall_ns.ok_or_else(|| WireError::Body { kind: Kind::Alive, problem: "it is shorter than a timestamp".into() })
+    wall_ns.ok_or_else(|| WireError::Body { kind: FrameKind::Alive, problem: "it is shorter than a timestamp".into() })
 }
 
 /// Makes a text from outside safe for logs: cuts it, and replaces control characters, which could forge log lines.
@@ -724,7 +729,7 @@ mod tests {
 
         #[test]
         fn headers_survive_the_round_trip(kind in 1..=21_u8, group in any::<u64>(), body in any::<Vec<u8>>()) {
-            let kind = Kind::from_i32(kind.into()).ok_or_else(|| TestCaseError::fail("a kind is missing"))?;
+            let kind = FrameKind::from_i32(kind.into()).ok_or_else(|| TestCaseError::fail("a kind is missing"))?;
             let mut buffer = vec![7; 3];
             let start = begin(&mut buffer, 1, kind, group);
             buffer.extend_from_slice(&body);

@@ -3,12 +3,12 @@
 use super::{Caller, Driver};
 use crate::engine::{GroupId, FIRST_GROUP};
 use crate::node::Replica;
-use crate::transport::admin::groups::{Filter, GroupAsk, Groups, InGroup, ListGroups};
+use crate::transport::admin::groups::{Filter, GroupAsk, GroupList, InGroup, ListGroups};
 use crate::transport::admin::messages::{Answer, Problem, ProblemKind, Wanted};
 
 impl Driver {
-    pub(super) fn groups_for_operators(&self, ListGroups { after, kind, name }: ListGroups) -> Groups {
-        Groups::new(self.node.groups_after(after, &Filter { kind, name }))
+    pub(super) fn groups_for_operators(&self, ListGroups { after, kind, name }: ListGroups) -> GroupList {
+        GroupList::new(self.node.groups_after(after, &Filter { kind, name }))
     }
 
     /// Carries out a request for one group.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};
 
-use crate::engine::command::{decode, Command, Header, Kind};
+use crate::engine::command::{decode, Command, CommandKind, Header};
 use crate::engine::membership::{decode_changes, Change, Member, Membership, Metadata, MEMBERS_MAX};
 use crate::engine::{NodeId, WINDOW};
 
@@ -40,8 +40,8 @@ impl EntryEffect {
         match decode(bytes) {
             Err(_) => Self::Nothing,
             // The leader's own entry about the time.
-            Ok(header) if header.kind == Kind::Note && header.number == 0 => Self::Nothing,
-            Ok(header) if header.kind != Kind::Membership => Self::Command(header),
+            Ok(header) if header.kind == CommandKind::Note && header.number == 0 => Self::Nothing,
+            Ok(header) if header.kind != CommandKind::Membership => Self::Command(header),
             Ok(header) => {
                 let command = Command::from_bytes(bytes.to_vec()).ok();
                 let changes = command.and_then(|command| decode_changes(command.payload()));
@@ -66,7 +66,7 @@ pub enum Became {
 
 /// The members after an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
+pub struct ModelMembers {
     pub voters: BTreeSet<NodeId>,
     pub outgoing: BTreeSet<NodeId>,
     pub learners: BTreeSet<NodeId>,
@@ -77,7 +77,7 @@ pub struct State {
     pub version: u64,
 }
 
-impl State {
+impl ModelMembers {
     pub fn founded(membership: &Membership) -> Self {
         let Membership { members, incarnation, version, .. } = membership.clone();
         Self { voters: members.keys().copied().collect(), members, incarnation, version, ..Default::default() }
@@ -184,7 +184,7 @@ struct Draft {
 }
 
 impl Draft {
-    fn of(state: &State, changes: &[Change], index: u64) -> Option<Self> {
+    fn of(state: &ModelMembers, changes: &[Change], index: u64) -> Option<Self> {
         let (members, voters) = (state.members.clone(), state.voters.clone());
         let mut draft = Self { members, voters, singles: Vec::new(), is_same: true };
         for change in changes {
@@ -196,7 +196,7 @@ impl Draft {
         (fits && !waits).then_some(draft)
     }
 
-    fn take(&mut self, state: &State, change: &Change, index: u64) -> Option<()> {
+    fn take(&mut self, state: &ModelMembers, change: &Change, index: u64) -> Option<()> {
         match change {
             Change::AddLearner { id, member } => {
                 let mut owners = state.members.iter().filter(|(_, it)| it.identity != 0);
@@ -289,7 +289,7 @@ impl Draft {
 
 /// The sequence numbers of a node that were applied, and the lowest one that it still waits for.
 #[derive(Debug)]
-struct Session {
+struct ModelSession {
     start: (u64, u64),
     floor: u64,
     applied: BTreeSet<u64>,
@@ -298,18 +298,18 @@ struct Session {
 /// Members and sessions, computed along the log.
 #[derive(Debug, Default)]
 pub struct Model {
-    pub state: State,
-    sessions: BTreeMap<NodeId, Session>,
+    pub state: ModelMembers,
+    sessions: BTreeMap<NodeId, ModelSession>,
 }
 
 impl Model {
     pub fn founded(membership: &Membership) -> Self {
-        Self { state: State::founded(membership), sessions: BTreeMap::new() }
+        Self { state: ModelMembers::founded(membership), sessions: BTreeMap::new() }
     }
 
     /// The model after a recovery: the other nodes are no members any more, and the one that remains begins a new
     /// session.
-    pub fn recovered(state: State) -> Self {
+    pub fn recovered(state: ModelMembers) -> Self {
         Self { state, sessions: BTreeMap::new() }
     }
 
@@ -338,7 +338,7 @@ impl Model {
             return false;
         }
         let start = (header.boot, header.nonce);
-        let new = || Session { start, floor: 0, applied: BTreeSet::new() };
+        let new = || ModelSession { start, floor: 0, applied: BTreeSet::new() };
         let session = self.sessions.entry(header.origin).or_insert_with(new);
         if header.boot > session.start.0 {
             *session = new();

@@ -33,7 +33,7 @@ impl Missing {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Contents {
+pub(super) struct BackupContents {
     /// The format of the first snapshot file, whose head has that of the backup.
     #[prost(uint32, tag = "1")]
     pub format: u32,
@@ -45,7 +45,7 @@ pub(super) struct Contents {
     pub without_copy: Vec<GroupId>,
 }
 
-impl Contents {
+impl BackupContents {
     /// The bytes at the end of the backup.
     pub fn encode_end(&self) -> Vec<u8> {
         let mut bytes = self.encode_to_vec();

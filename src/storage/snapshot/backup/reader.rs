@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::contents::{read_exact, Contents, Missing};
+use super::contents::{read_exact, BackupContents, Missing};
 use super::section::Section;
 use super::BackupError;
 use crate::ids::GroupId;
@@ -55,10 +55,10 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
         let first = open_section(path, whole)?;
         return Ok(Backup { first, missing: Missing::default(), groups: Vec::new(), path: path.to_path_buf() });
     };
-    let contents = Contents::read_end(blob.as_ref()).map_err(failed)?;
+    let contents = BackupContents::read_end(blob.as_ref()).map_err(failed)?;
     let damaged = |detail: &str| BackupError::from(StorageError::damaged(path, detail));
     let contents = contents.ok_or_else(|| damaged("its end is missing or damaged"))?;
-    let Contents { format, files, removed, without_copy } = contents;
+    let BackupContents { format, files, removed, without_copy } = contents;
     let (mut first, mut groups, mut begin) = (None, Vec::new(), 0_u64);
     for name in files {
         let front = if first.is_none() { format::with_version(&head, format).to_vec() } else { Vec::new() };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crc32fast::Hasher;
 
-use super::contents::{read_exact, Contents, Missing};
+use super::contents::{read_exact, BackupContents, Missing};
 use super::place::Place;
 use super::section::Section;
 use super::BackupError;
@@ -90,7 +90,7 @@ impl BackupWriter {
         read_exact(self.part.as_ref(), &mut former, 0)?;
         let head = format::with_version(&former, format::BACKUP_VERSION);
         let contents =
-            Contents { format: format::version_of(&former), files: self.files.clone(), removed, without_copy };
+            BackupContents { format: format::version_of(&former), files: self.files.clone(), removed, without_copy };
         let end = contents.encode_end();
         self.part.write_at(&end, self.bytes)?;
         self.part.write_at(&head, 0)?;
