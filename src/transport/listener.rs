@@ -10,10 +10,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-use super::handshake::Role;
-use super::handshake_io::{self, HandshakeError};
-use super::options::Options;
-use super::peers::Peers;
+use super::handshake::io::HandshakeError;
+use super::handshake::{self, Role};
+use super::options::NetworkOptions;
+use super::peer::peers::Peers;
 use crate::inherited;
 use crate::measures::Limit;
 use crate::transport::snapshots::receiver;
@@ -33,7 +33,7 @@ type PendingHandshakes = Rc<RefCell<Vec<PendingHandshake>>>;
 
 /// If an address has too many pending handshakes, drops its oldest. If there are too many in all, drops the oldest of the
 /// address that has the most, so that one address cannot keep peers at other addresses out. Returns that address.
-fn make_room(pending: &mut Vec<PendingHandshake>, source: IpAddr, options: &Options) -> Option<IpAddr> {
+fn make_room(pending: &mut Vec<PendingHandshake>, source: IpAddr, options: &NetworkOptions) -> Option<IpAddr> {
     let of = |source| pending.iter().filter(|other| other.source == source).count();
     let crowded_source = if of(source) > options.handshakes_per_address_max {
         Some(source)
@@ -96,7 +96,7 @@ fn start(peers: &Rc<Peers>, handshakes: &PendingHandshakes, stream: TcpStream, f
 }
 
 async fn answer(peers: Rc<Peers>, handshakes: PendingHandshakes, socket: TcpStream, from: SocketAddr) {
-    let answered = timeout(peers.options.handshake_timeout, handshake_io::answer(&peers, socket)).await;
+    let answered = timeout(peers.options.handshake_timeout, handshake::io::answer(&peers, socket)).await;
     handshakes.borrow_mut().retain(|other| Some(other.task.id()) != tokio::task::try_id());
     let source = source_of(from);
     match answered {

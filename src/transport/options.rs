@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::resolve::{Resolve, SystemResolver};
+use super::common::resolve::{Resolve, SystemResolver};
 use super::tls::Tls;
 use crate::engine::Now;
 use crate::transport::admin::messages::REQUEST_BYTES_MAX;
@@ -11,7 +11,7 @@ use crate::transport::snapshots::frames::PIECE_BYTES_MAX;
 
 /// Limits and durations. The defaults are for production.
 #[derive(Clone)]
-pub struct Options {
+pub struct NetworkOptions {
     /// The largest body of a frame, and the most memory that its content may take. It must be the same on all nodes.
     pub frame_bytes_max: usize,
     /// A connection with more unsent bytes than this is closed.
@@ -37,7 +37,7 @@ pub struct Options {
     pub stable_after: Duration,
     /// A node counts as out of reach if it has dialled peers successfully, but no peer has dialled it for this long.
     pub out_of_reach_after: Duration,
-    /// A connection is closed if the other machine has acknowledged nothing for this long. [`super::idle`] detects a
+    /// A connection is closed if the other machine has acknowledged nothing for this long. [`super::peer::idle`] detects a
     /// silent process.
     pub silence_timeout: Duration,
     /// The node sends at least one frame in each interval of this length on each connection to a peer.
@@ -78,7 +78,7 @@ pub struct Options {
     pub resolver: Rc<dyn Resolve>,
 }
 
-impl Default for Options {
+impl Default for NetworkOptions {
     fn default() -> Self {
         Self {
             frame_bytes_max: 64 << 20,
@@ -116,7 +116,7 @@ impl Default for Options {
     }
 }
 
-impl Options {
+impl NetworkOptions {
     /// [`Self::speaks_every`], for the handshake. Never 0, which would mean that the node sends no keepalive frames.
     pub(super) fn speaks_every_ms(&self) -> u32 {
         u32::try_from(self.speaks_every.as_millis()).unwrap_or(u32::MAX).max(1)

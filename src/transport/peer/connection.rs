@@ -1,0 +1,393 @@
+//! One authenticated connection to a peer: the shared handle, and its reader and writer tasks.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::rc::Rc;
+
+use socket2::SockRef;
+use tokio::io::AsyncReadExt;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+
+use super::idle::IdleConnection;
+use super::peers::Peers;
+use super::traffic::Traffic;
+use crate::engine::NodeId;
+use crate::measures::Limit;
+use crate::transport::events::NetworkEvent;
+use crate::transport::handshake::{decode_refusal, encode_refusal, Hello, Refusal, RefusalCode};
+use crate::transport::snapshots::frames::DIAL_REQUEST;
+use crate::transport::snapshots::receiver;
+use crate::transport::tls::session::TlsSession;
+use crate::transport::wire::backlog::Backlog;
+use crate::transport::wire::read_buffer::ReadBuffer;
+use crate::transport::wire::{self, FrameKind, Header, WireError};
+
+/// The initial and minimal size of the read buffer.
+const READ_BYTES_MIN: usize = 64 << 10;
+
+/// A writer task yields after this many bytes.
+const WRITE_SLICE_BYTES: usize = 256 << 10;
+
+/// Why a connection ends.
+#[derive(Clone, Debug)]
+pub(in crate::transport) struct ConnectionEnd {
+    /// One sentence.
+    pub reason: String,
+    /// Whether the peer has closed the connection with a Goodbye frame.
+    pub clean: bool,
+}
+
+impl<T: Into<String>> From<T> for ConnectionEnd {
+    fn from(reason: T) -> Self {
+        Self { reason: reason.into(), clean: false }
+    }
+}
+
+/// A connection. [`Peers`], the dialer and the connection's tasks share it.
+pub(in crate::transport) struct Connection {
+    /// Its number, unique in this process.
+    pub number: u64,
+    pub peer: NodeId,
+    /// The peer's Hello.
+    pub hello: Rc<Hello>,
+    /// Whether this node dialled.
+    pub dialled: bool,
+    write: OwnedWriteHalf,
+    /// Encrypts the connection, if there is TLS.
+    session: Option<RefCell<TlsSession>>,
+    backlog: RefCell<Backlog>,
+    traffic: Rc<Traffic>,
+    /// Detects that nothing arrives any more.
+    pub idle: IdleConnection,
+    /// Wakes the writer task when there is a backlog.
+    has_backlog: Notify,
+    open: Cell<bool>,
+    has_sent_goodbye: Cell<bool>,
+    closing: Notify,
+    /// These end with the connection.
+    pub tasks: RefCell<Vec<AbortHandle>>,
+}
+
+impl Connection {
+    pub fn new(
+        number: u64,
+        peer: NodeId,
+        hello: Hello,
+        dialled: bool,
+        write: OwnedWriteHalf,
+        session: Option<TlsSession>,
+        traffic: Rc<Traffic>,
+    ) -> Self {
+        Self {
+            number,
+            peer,
+            idle: IdleConnection::new(hello.speaks_every_ms),
+            hello: Rc::new(hello),
+            dialled,
+            write,
+            session: session.map(RefCell::new),
+            backlog: RefCell::default(),
+            traffic,
+            has_backlog: Notify::new(),
+            open: Cell::new(true),
+            has_sent_goodbye: Cell::new(false),
+            closing: Notify::new(),
+            tasks: RefCell::default(),
+        }
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.open.get()
+    }
+
+    pub async fn closed(&self) {
+        while self.open.get() {
+            self.closing.notified().await;
+        }
+    }
+
+    /// Ends the reader and writer tasks, and closes the socket. Returns `false` if it was closed before.
+    pub fn close(&self) -> bool {
+        if !self.open.replace(false) {
+            return false;
+        }
+        for task in self.tasks.borrow_mut().drain(..) {
+            task.abort();
+        }
+        // The aborted tasks drop the socket only when the runtime gets to them, but the peer should know now. This
+        // fails if the peer has closed first.
+        let _ = SockRef::from(self.write.as_ref()).shutdown(std::net::Shutdown::Both);
+        self.closing.notify_waiters();
+        true
+    }
+
+    /// Sends a Goodbye frame, unless it was sent before. The peer then closes the connection.
+    pub fn send_goodbye(&self) {
+        if !self.has_sent_goodbye.replace(true) {
+            // This fails if the peer has closed first.
+            let _ = self.send_frame(FrameKind::Goodbye, &[]);
+        }
+    }
+
+    /// Sends a short frame immediately.
+    ///
+    /// # Errors
+    /// Why the connection has to be closed.
+    pub fn send_frame(&self, kind: FrameKind, body: &[u8]) -> Result<(), String> {
+        self.send(&mut wire::short_frame(kind, 0, body), usize::MAX)
+    }
+
+    /// Bytes that the socket has not taken yet.
+    pub fn unsent_bytes(&self) -> usize {
+        self.backlog.borrow().bytes()
+    }
+
+    /// Writes what the socket takes of `buffer` without waiting. The writer task gets the rest. `buffer` is empty
+    /// afterwards.
+    ///
+    /// # Errors
+    /// Why the connection has to be closed.
+    pub fn send(&self, buffer: &mut Vec<u8>, backlog_bytes_max: usize) -> Result<(), String> {
+        if let Some(session) = &self.session {
+            session.borrow_mut().seal(buffer).map_err(|error| format!("encrypting for it failed: {error}"))?;
+        }
+        self.traffic.send(buffer.len());
+        let mut backlog = self.backlog.borrow_mut();
+        let mut written = 0;
+        if backlog.is_empty() {
+            while let Some(rest) = buffer.get(written..).filter(|rest| !rest.is_empty()) {
+                match self.write.try_write(rest) {
+                    Ok(0) => return Err("the socket takes no more data".to_owned()),
+                    Ok(count) => written += count,
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    Err(error) => return Err(format!("writing to it failed: {error}")),
+                }
+            }
+        }
+        if written == buffer.len() {
+            buffer.clear();
+            return Ok(());
+        }
+        backlog.push(buffer, written);
+        if backlog.bytes() > backlog_bytes_max {
+            return Err(format!(
+                "{} bytes are unsent where at most {backlog_bytes_max} may be: the peer or the network is too slow",
+                backlog.bytes()
+            ));
+        }
+        self.has_backlog.notify_one();
+        Ok(())
+    }
+
+    /// The writer task: writes what [`Connection::send`] could not.
+    pub async fn run_writer(self: Rc<Self>, peers: Rc<Peers>) {
+        let error = loop {
+            self.has_backlog.notified().await;
+            if let Err(error) = self.write_backlog().await {
+                break error;
+            }
+        };
+        peers.close(&self, format!("writing to it failed: {error}").into());
+    }
+
+    async fn write_backlog(&self) -> io::Result<()> {
+        loop {
+            let result = {
+                let backlog = self.backlog.borrow();
+                let front = backlog.front();
+                if front.is_empty() {
+                    return Ok(());
+                }
+                self.write.try_write(front.get(..WRITE_SLICE_BYTES).unwrap_or(front))
+            };
+            match result {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(count) => {
+                    self.backlog.borrow_mut().advance(count);
+                    // The driver runs on the same thread, and must get its turn even if the receiver is fast.
+                    tokio::task::yield_now().await;
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.write.writable().await?,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// The reader task: turns received frames into events.
+    pub async fn run_reader(self: Rc<Self>, version: u8, read: OwnedReadHalf, peers: Rc<Peers>) {
+        let (connection, buffer, sealed) = (Rc::clone(&self), ReadBuffer::default(), Vec::new());
+        let mut reader = Reader { connection, version, read, sealed, buffer };
+        let end: ConnectionEnd = loop {
+            if !peers.is_closing() {
+                peers.events.room(peers.options.unread_bytes_max).await;
+            }
+            reader.buffer.make_room(READ_BYTES_MIN);
+            match reader.read().await {
+                Ok(ReadOutcome::Nothing) => break "the peer closed the connection".into(),
+                // While this node closes, only the end of the stream matters.
+                Ok(_) if peers.is_closing() => reader.buffer.bytes.clear(),
+                Ok(outcome) => {
+                    if let Err(end) = reader.handle_frames(&peers) {
+                        break end;
+                    }
+                    if outcome == ReadOutcome::More {
+                        // There may be more to read, but the driver runs first.
+                        tokio::task::yield_now().await;
+                    }
+                }
+                Err(error) => break format!("reading from it failed: {error}").into(),
+            }
+        };
+        peers.close(&self, end);
+    }
+}
+
+/// The result of one read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReadOutcome {
+    /// The stream has ended.
+    Nothing,
+    /// Everything that had arrived.
+    All,
+    /// The buffer was filled, so there may be more.
+    More,
+}
+
+impl ReadOutcome {
+    fn some(is_full: bool) -> Self {
+        match is_full {
+            true => Self::More,
+            false => Self::All,
+        }
+    }
+}
+
+struct Reader {
+    connection: Rc<Connection>,
+    version: u8,
+    read: OwnedReadHalf,
+    /// Encrypted data from the socket, if there is TLS.
+    sealed: Vec<u8>,
+    buffer: ReadBuffer,
+}
+
+impl Reader {
+    /// Waits for data, and appends it to the buffer.
+    async fn read(&mut self) -> io::Result<ReadOutcome> {
+        let buffer = &mut self.buffer.bytes;
+        let Some(session) = &self.connection.session else {
+            let room = buffer.capacity() - buffer.len();
+            let count = self.read.read_buf(buffer).await?;
+            self.connection.traffic.receive(count);
+            self.connection.idle.received();
+            return Ok(match count {
+                0 => ReadOutcome::Nothing,
+                count => ReadOutcome::some(count == room),
+            });
+        };
+        loop {
+            // The first time, this decrypts what arrived directly after the handshake.
+            let (before, outcome) = (buffer.len(), ReadOutcome::some(self.sealed.len() == self.sealed.capacity()));
+            let has_answer = session.borrow_mut().open(&self.sealed, buffer)?;
+            self.sealed.clear();
+            if has_answer {
+                self.connection.send(&mut Vec::new(), usize::MAX).map_err(io::Error::other)?;
+            }
+            if buffer.len() > before {
+                return Ok(outcome);
+            }
+            self.sealed.reserve(READ_BYTES_MIN);
+            let count = self.read.read_buf(&mut self.sealed).await?;
+            self.connection.traffic.receive(count);
+            self.connection.idle.received();
+            if count == 0 {
+                return Ok(ReadOutcome::Nothing);
+            }
+        }
+    }
+
+    fn handle_frames(&mut self, peers: &Rc<Peers>) -> Result<(), ConnectionEnd> {
+        let (connection, limit) = (&self.connection, peers.options.frame_bytes_max);
+        let refuse = |error: WireError| connection.refuse(&error, peers);
+        while let Some((header, body)) = self.buffer.next_frame(self.version, limit).map_err(refuse)? {
+            if let Some(end) = connection.handle_frame(header, body, peers).map_err(refuse)? {
+                return Err(end);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Connection {
+    /// Sends a peer that breaks the protocol the reason why the connection ends.
+    fn refuse(&self, error: &WireError, peers: &Peers) -> ConnectionEnd {
+        if error.is_of_size() {
+            peers.limits.reached(Limit::FrameBytes);
+        }
+        let refusal = Refusal::new(RefusalCode::Malformed, error.to_string());
+        // This may fail: the connection ends in any case.
+        let _ = self.send(&mut encode_refusal(&refusal), usize::MAX);
+        refusal.reason.into()
+    }
+
+    /// Handles one frame. If it ends the connection, returns the reason.
+    fn handle_frame(&self, header: Header, body: &[u8], peers: &Rc<Peers>) -> Result<Option<ConnectionEnd>, WireError> {
+        let from = self.peer;
+        let weight_max = peers.options.frame_bytes_max;
+        match header.kind {
+            FrameKind::Raft => {
+                let (mut messages, weight) = wire::decode_raft(body, weight_max)?;
+                let all = messages.len();
+                messages.retain(|message| message.from == from);
+                if messages.len() < all {
+                    peers.dropped(from, header.group, "it sent Raft messages in another node's name");
+                }
+                if !messages.is_empty() {
+                    peers.events.push_raft(from, header.group, messages, weight);
+                }
+            }
+            FrameKind::Propose => {
+                let proposed = wire::decode_propose(body, weight_max)?;
+                if let Some(error) = proposed.unreadable {
+                    peers.dropped(from, header.group, &format!("it forwarded a command that cannot be read: {error}"));
+                }
+                if !proposed.commands.is_empty() {
+                    let event = NetworkEvent::Propose { from, group: header.group, commands: proposed.commands };
+                    peers.events.push(event, proposed.weight);
+                }
+            }
+            FrameKind::Rejected => {
+                let rejected = wire::decode_rejected(body)?;
+                peers.events.push(NetworkEvent::Rejected { from, group: header.group, rejected }, body.len());
+            }
+            FrameKind::Formation if body == DIAL_REQUEST => receiver::dial_sender(peers, from),
+            FrameKind::Formation => {
+                peers.events.push(NetworkEvent::Formation { from, body: body.to_vec() }, body.len())
+            }
+            FrameKind::Dropped => {
+                let reason = wire::decode_dropped(body)?;
+                peers.events.push(NetworkEvent::Dropped { from, group: header.group, reason }, body.len());
+            }
+            FrameKind::Durable => {
+                let index = wire::decode_durable(body)?;
+                peers.events.push(NetworkEvent::Durable { from, group: header.group, index }, body.len());
+            }
+            FrameKind::Alive => self.traffic.set_wall_clock(wire::decode_alive(body)?, (peers.options.now)()),
+            FrameKind::Goodbye => {
+                return Ok(Some(ConnectionEnd { reason: "the peer closed in good order".into(), clean: true }))
+            }
+            FrameKind::Refuse => {
+                let refusal = decode_refusal(body)?;
+                peers.refused(from, false, &refusal);
+                return Ok(Some(format!("it refused this node: {refusal}").into()));
+            }
+            // Handshakes are over, and snapshots, tools and clients have connections of their own.
+            other => return Err(WireError::Unexpected(other)),
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,36 @@
+//! Detects that a peer's process has ended, and not only its connection.
+//!
+//! Connections end for many reasons: a broken link, a proxy that closes them, a slow machine.
+//! [`NetworkEvent::Ended`](crate::transport::NetworkEvent::Ended) reports that the process has ended if no connection to it is left and one of
+//! these holds:
+//!
+//! - The peer has sent Goodbye, the frame with which a closing node ends its connections.
+//! - A later start of the same peer was admitted.
+//! - The address at which this node had dialled that process refuses connections: the operating system there reports
+//!   that no process listens.
+//!
+//! A proxy that accepts and closes connections proves nothing about the process. Neither does an address that does not
+//! answer, or one at which this node has dialled only another start of the peer. A firewall can refuse connections in
+//! place of a running process, so only speed may depend on this, never safety.
+
+use std::net::SocketAddr;
+
+/// A start of a peer that was admitted, and is not known to have ended.
+#[derive(Debug)]
+pub(in crate::transport) struct PeerStart {
+    boot: u64,
+    /// The address at which this node has dialled it.
+    pub endpoint: Option<SocketAddr>,
+}
+
+impl PeerStart {
+    /// Records a connection to the start `boot` of a peer. `endpoint` is the address if this node has dialled, and
+    /// `None` if the peer has. Returns whether the start that was `known` before has ended.
+    pub fn observe(known: &mut Option<Self>, boot: u64, endpoint: Option<SocketAddr>) -> bool {
+        let before = known.take();
+        let has_ended = before.as_ref().is_some_and(|before| before.boot < boot);
+        let endpoint = endpoint.or(before.filter(|before| before.boot == boot).and_then(|before| before.endpoint));
+        *known = Some(Self { boot, endpoint });
+        has_ended
+    }
+}

@@ -1,0 +1,547 @@
+//! The peers, their connections and addresses: the state that [`Network`](crate::transport::Network) and its tasks share.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+use super::addresses::{Addresses, Source};
+use super::batch::FrameBatch;
+use super::connection::{Connection, ConnectionEnd};
+use super::ended::PeerStart;
+use super::traffic::{PeerTraffic, Traffic};
+use crate::engine::{GroupId, NodeId};
+use crate::measures::{Limit, Limits};
+use crate::storage::snapshot::SnapshotStore;
+use crate::transport::admin::service::Tools;
+use crate::transport::client::service::ServedClients;
+use crate::transport::common::sockets::configure;
+use crate::transport::common::tasks::Tasks;
+use crate::transport::events::{Events, NetworkEvent};
+use crate::transport::handshake::io::Handshake;
+use crate::transport::handshake::refusals::LogLimits;
+use crate::transport::handshake::Gate;
+use crate::transport::options::NetworkOptions;
+use crate::transport::snapshots::frames::DIAL_REQUEST;
+use crate::transport::snapshots::SnapshotTransfers;
+use crate::transport::tls::stream::MaybeTlsStream;
+use crate::transport::wire::WireError;
+
+/// A batch of this size is sent before the driver's round ends.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The shared state of one node's network. No cell stays borrowed across an await or a call of the gate.
+pub(in crate::transport) struct Peers {
+    pub me: NodeId,
+    pub gate: Rc<dyn Gate>,
+    pub options: NetworkOptions,
+    pub events: Events,
+    pub limits: Limits,
+    pub snapshots: SnapshotTransfers,
+    pub tools: Tools,
+    pub clients: ServedClients,
+    pub tasks: Tasks,
+    pub log_limits: LogLimits,
+    peers: RefCell<BTreeMap<NodeId, Peer>>,
+    /// The number of the last connection.
+    last_number: Cell<u64>,
+    reach: Cell<Reach>,
+    closing: Cell<bool>,
+}
+
+/// Whether peers can reach this node by dialling.
+#[derive(Clone, Copy)]
+enum Reach {
+    Unknown,
+    /// Since this time this node has been connected to peers that it dialled, and no peer has dialled it.
+    OnlyDials(Instant),
+    IsDialled,
+}
+
+struct Peer {
+    /// Its addresses; none if it is not dialled.
+    addresses: Addresses,
+    dialer: Option<AbortHandle>,
+    /// Makes the dialer try immediately.
+    dial_now: Rc<Notify>,
+    /// Why there is no connection that this node dialled.
+    trouble: Option<String>,
+    dialled: Option<Rc<Connection>>,
+    /// Connections that the peer dialled, oldest first.
+    inbound: Vec<Rc<Connection>>,
+    /// The last start of the peer that was connected.
+    start: Option<PeerStart>,
+    /// The number of the [`Self::route`] that was last reported to the driver.
+    reported: Option<u64>,
+    /// How often the peer became connected.
+    connects: u64,
+    traffic: Rc<Traffic>,
+    batch: FrameBatch,
+}
+
+impl Peer {
+    fn new(frame_bytes_max: usize) -> Self {
+        Self {
+            addresses: Addresses::default(),
+            dialer: None,
+            dial_now: Rc::default(),
+            trouble: None,
+            dialled: None,
+            inbound: Vec::new(),
+            start: None,
+            reported: None,
+            connects: 0,
+            traffic: Rc::default(),
+            batch: FrameBatch::new(frame_bytes_max),
+        }
+    }
+
+    /// The connection on which this node sends to the peer.
+    fn route(&self) -> Option<&Rc<Connection>> {
+        self.dialled.as_ref().or(self.inbound.last())
+    }
+
+    fn connections(&self) -> impl Iterator<Item = &Rc<Connection>> {
+        self.dialled.iter().chain(&self.inbound)
+    }
+
+    fn abort_dialer(&mut self) {
+        if let Some(dialer) = self.dialer.take() {
+            dialer.abort();
+        }
+    }
+}
+
+impl Peers {
+    pub fn new(
+        me: NodeId,
+        gate: Rc<dyn Gate>,
+        options: NetworkOptions,
+        events: Events,
+        store: Arc<dyn SnapshotStore>,
+    ) -> Self {
+        Self {
+            me,
+            gate,
+            snapshots: SnapshotTransfers::new(store, &options),
+            tools: Tools::default(),
+            clients: ServedClients::default(),
+            tasks: Tasks::default(),
+            log_limits: LogLimits::default(),
+            options,
+            events,
+            limits: Limits::default(),
+            peers: RefCell::default(),
+            last_number: Cell::new(0),
+            reach: Cell::new(Reach::Unknown),
+            closing: Cell::new(false),
+        }
+    }
+
+    /// Logs that data from a peer was dropped, and reports it to the peer.
+    pub fn dropped(&self, peer: NodeId, group: GroupId, reason: &str) {
+        if !self.may_log((peer, "dropped", group, reason)) {
+            return;
+        }
+        tracing::warn!(node = self.me, peer, group, "dropped what node {peer} sent: {reason}");
+        if self.put(peer, |batch| batch.dropped(group, reason)) {
+            self.flush(peer);
+        }
+    }
+
+    /// Adds a connection whose handshake is complete. Returns `false` if it is outdated or closed.
+    pub fn admit(self: &Rc<Self>, handshake: Handshake, stream: MaybeTlsStream, dialled: bool) -> bool {
+        let Handshake { hello, version, .. } = handshake;
+        let (id, boot) = (hello.from, hello.boot);
+        if self.tasks.are_stopped() || configure(stream.socket(), self.options.silence_timeout).is_err() {
+            // A socket that cannot be configured is closed already.
+            return false;
+        }
+        let mut replaced = Vec::new();
+        if let Some(peer) = self.peers.borrow().get(&id) {
+            if peer.connections().any(|other| other.hello.boot > boot) {
+                // This is an earlier start of the peer. The gate admitted it before the later one connected.
+                return false;
+            }
+            // The processes at the other end of these connections have ended.
+            replaced.extend(peer.connections().filter(|other| other.hello.boot < boot).cloned());
+            let kept = self.options.inbound_per_peer_max.max(1) - 1;
+            if !dialled && peer.inbound.len() > kept {
+                self.limits.reached(Limit::PeerConnections);
+                replaced.extend(peer.inbound.iter().take(peer.inbound.len() - kept).cloned());
+            }
+            if dialled {
+                replaced.extend(peer.dialled.iter().cloned());
+            }
+        }
+        let endpoint = stream.socket().peer_addr().ok().filter(|_| dialled);
+        let (socket, session) = stream.into_parts();
+        let (read, write) = socket.into_split();
+        let number = self.last_number.get() + 1;
+        self.last_number.set(number);
+        let traffic = {
+            let mut peers = self.peers.borrow_mut();
+            let peer = peers.entry(id).or_insert_with(|| Peer::new(self.options.frame_bytes_max));
+            Rc::clone(&peer.traffic)
+        };
+        let connection = Rc::new(Connection::new(number, id, hello, dialled, write, session, traffic));
+        // Connections to an earlier start of the peer are closed now, so that the driver gets Down and Up. Those to the
+        // same start are closed after the new one is in use, so that the peer stays connected.
+        let (same_boot, other_boot): (Vec<_>, Vec<_>) =
+            replaced.into_iter().partition(|other| other.hello.boot == boot);
+        for other in other_boot {
+            self.close(&other, "the peer was started again".into());
+        }
+        let tasks = [
+            self.tasks.spawn(Rc::clone(&connection).run_reader(version, read, Rc::clone(self))),
+            self.tasks.spawn(Rc::clone(&connection).run_writer(Rc::clone(self))),
+        ];
+        connection.tasks.borrow_mut().extend(tasks.into_iter().flatten());
+        let (dial_now, has_ended) = {
+            let mut peers = self.peers.borrow_mut();
+            let peer = peers.entry(id).or_insert_with(|| Peer::new(self.options.frame_bytes_max));
+            let has_ended = PeerStart::observe(&mut peer.start, boot, endpoint);
+            if dialled {
+                peer.dialled = Some(connection);
+                peer.trouble = None;
+            } else {
+                peer.inbound.push(connection);
+            }
+            (Rc::clone(&peer.dial_now), has_ended)
+        };
+        if has_ended {
+            self.events.push(NetworkEvent::Ended { peer: id }, 0);
+        }
+        match self.reach.get() {
+            _ if !dialled => self.reach.set(Reach::IsDialled),
+            Reach::Unknown => self.reach.set(Reach::OnlyDials(Instant::now())),
+            Reach::OnlyDials(_) | Reach::IsDialled => {}
+        }
+        self.reroute(id, &"".into());
+        for other in same_boot {
+            self.close(&other, "a newer connection of the peer took its place".into());
+        }
+        if !dialled {
+            dial_now.notify_one();
+        }
+        true
+    }
+
+    pub fn connections(&self) -> Vec<Rc<Connection>> {
+        self.peers.borrow().values().flat_map(Peer::connections).cloned().collect()
+    }
+
+    /// Closes a connection and updates the route.
+    pub fn close(&self, connection: &Rc<Connection>, end: ConnectionEnd) {
+        if !connection.close() {
+            return;
+        }
+        let (id, reason) = (connection.peer, &end.reason);
+        tracing::debug!(node = self.me, peer = id, dialled = connection.dialled, %reason, "a connection ended");
+        if let Some(peer) = self.peers.borrow_mut().get_mut(&id) {
+            peer.inbound.retain(|other| other.number != connection.number);
+            if peer.dialled.as_ref().is_some_and(|other| other.number == connection.number) {
+                peer.dialled = None;
+                peer.trouble = Some(reason.clone());
+            }
+            let was_dialled = peer.start.as_ref().is_some_and(|start| start.endpoint.is_some());
+            if !connection.dialled && was_dialled && peer.route().is_none() {
+                // Dial the peer's last address now: it shows whether the process has ended.
+                peer.dial_now.notify_one();
+            }
+        }
+        self.reroute(id, &end);
+    }
+
+    /// Handles a refused connection: the operating system at `endpoint` reports that no process listens.
+    pub fn refused_at(&self, id: NodeId, endpoint: SocketAddr) {
+        let has_ended = self.peers.borrow_mut().get_mut(&id).is_some_and(|peer| {
+            peer.route().is_none() && peer.start.take_if(|start| start.endpoint == Some(endpoint)).is_some()
+        });
+        if has_ended {
+            self.events.push(NetworkEvent::Ended { peer: id }, 0);
+        }
+    }
+
+    /// The last address and endpoint at which this node has reached `id`, unless the process there is known to have
+    /// ended.
+    pub fn last_endpoint(&self, id: NodeId) -> Option<(String, SocketAddr)> {
+        let peers = self.peers.borrow();
+        let peer = peers.get(&id)?;
+        Some((peer.addresses.of(Source::Dialled)?.to_owned(), peer.start.as_ref()?.endpoint?))
+    }
+
+    /// Reports to the driver if the route to `id` has changed.
+    fn reroute(&self, id: NodeId, end: &ConnectionEnd) {
+        let mut peers = self.peers.borrow_mut();
+        let Some(peer) = peers.get_mut(&id) else { return };
+        let route = peer.route().map(|route| (route.number, Rc::clone(&route.hello)));
+        let mut has_ended = false;
+        let event = match (peer.reported, route) {
+            (reported, Some((connection, _))) if reported == Some(connection) => return,
+            (None, None) => None,
+            (None, Some((connection, hello))) => {
+                peer.reported = Some(connection);
+                peer.connects += 1;
+                Some(NetworkEvent::Up { peer: id, hello, connection })
+            }
+            (Some(reported), Some((connection, _))) => {
+                peer.reported = Some(connection);
+                let lost = !peer.connections().any(|other| other.number == reported);
+                Some(NetworkEvent::Routed { peer: id, connection, lost })
+            }
+            (Some(_), None) => {
+                peer.reported = None;
+                peer.batch.clear();
+                let ConnectionEnd { reason, clean } = end.clone();
+                has_ended = clean && peer.start.take().is_some();
+                Some(NetworkEvent::Down { peer: id, reason, clean })
+            }
+        };
+        if peer.addresses.first().is_none() && peer.route().is_none() {
+            // It is neither dialled nor connected.
+            peers.remove(&id);
+        }
+        drop(peers);
+        if let Some(event) = event {
+            self.events.push(event, 0);
+        }
+        if has_ended {
+            self.events.push(NetworkEvent::Ended { peer: id }, 0);
+        }
+    }
+
+    /// Adds something to the batch for `id`. Returns `false` if `id` is not connected or no frame can hold it.
+    pub fn put(&self, id: NodeId, put: impl FnOnce(&mut FrameBatch) -> Result<(), WireError>) -> bool {
+        let full = {
+            let mut peers = self.peers.borrow_mut();
+            let Some(peer) = peers.get_mut(&id).filter(|peer| peer.route().is_some()) else { return false };
+            if let Err(error) = put(&mut peer.batch) {
+                if self.may_log((id, "put", error.to_string())) {
+                    tracing::error!(node = self.me, peer = id, "could not send to node {id}: {error}");
+                }
+                return false;
+            }
+            peer.batch.len() > BATCH_BYTES_MAX
+        };
+        if full {
+            self.flush(id);
+        }
+        true
+    }
+
+    pub fn flush(&self, id: NodeId) {
+        let broken = {
+            let mut peers = self.peers.borrow_mut();
+            let Some(peer) = peers.get_mut(&id) else { return };
+            if peer.batch.is_empty() {
+                return;
+            }
+            let Some(route) = peer.route().cloned() else { return peer.batch.clear() };
+            let result = route.send(peer.batch.close(), self.options.backlog_bytes_max);
+            match result {
+                Ok(()) => {
+                    peer.batch.shrink();
+                    None
+                }
+                Err(reason) => {
+                    peer.batch.clear();
+                    if route.unsent_bytes() > self.options.backlog_bytes_max {
+                        self.limits.reached(Limit::PeerBacklogBytes);
+                    }
+                    Some((route, reason))
+                }
+            }
+        };
+        if let Some((route, reason)) = broken {
+            self.close(&route, reason.into());
+        }
+    }
+
+    /// Sets the addresses of `id`. If the caller must start a new dialer, returns what makes it dial at once.
+    pub fn set_addresses(&self, id: NodeId, addresses: Addresses) -> Option<Rc<Notify>> {
+        self.change_addresses(id, |known| {
+            *known = addresses;
+            known.first().is_some()
+        })
+    }
+
+    /// Adds an address of `id` that `source` has reported. Returns the same as [`Self::set_addresses`].
+    pub fn learn_address(&self, id: NodeId, source: Source, address: &str) -> Option<Rc<Notify>> {
+        self.change_addresses(id, |known| known.learn(source, address))
+    }
+
+    fn change_addresses(&self, id: NodeId, change: impl FnOnce(&mut Addresses) -> bool) -> Option<Rc<Notify>> {
+        if id == self.me || self.tasks.are_stopped() {
+            return None;
+        }
+        let mut peers = self.peers.borrow_mut();
+        let peer = peers.entry(id).or_insert_with(|| Peer::new(self.options.frame_bytes_max));
+        let is_new = change(&mut peer.addresses);
+        // While there is a connection, the dialer can stay. It reads the addresses when the connection has ended, and
+        // only if it cannot reach the peer at the same one again (`dialer::dial_again`).
+        if peer.dialer.is_some() && (!is_new || peer.dialled.is_some()) {
+            return None;
+        }
+        peer.abort_dialer();
+        Some(Rc::clone(&peer.dial_now))
+    }
+
+    /// Records that this node has reached `id` at this address.
+    pub fn reached(&self, id: NodeId, address: &str) {
+        if let Some(peer) = self.peers.borrow_mut().get_mut(&id) {
+            peer.addresses.learn(Source::Dialled, address);
+        }
+    }
+
+    pub fn clear_guesses(&self) {
+        self.peers.borrow_mut().values_mut().for_each(|peer| peer.addresses.guess(Vec::new()));
+    }
+
+    pub fn set_dialer(&self, id: NodeId, dialer: Option<AbortHandle>) {
+        if let Some(peer) = self.peers.borrow_mut().get_mut(&id) {
+            peer.dialer = dialer;
+        }
+    }
+
+    pub fn stop_dialling(&self, id: NodeId) {
+        let mut peers = self.peers.borrow_mut();
+        let Some(peer) = peers.get_mut(&id) else { return };
+        peer.abort_dialer();
+        peer.addresses = Addresses::default();
+        if peer.route().is_none() {
+            peers.remove(&id);
+        }
+    }
+
+    /// Removes `id` and closes its connections.
+    pub fn remove(&self, id: NodeId) {
+        self.snapshots.forget(self, id, "the peer was removed");
+        let connections: Vec<_> = {
+            let mut peers = self.peers.borrow_mut();
+            let Some(peer) = peers.get_mut(&id) else { return };
+            peer.abort_dialer();
+            peer.addresses = Addresses::default();
+            peer.connections().cloned().collect()
+        };
+        for connection in connections {
+            self.close(&connection, "the peer was removed".into());
+        }
+        self.peers.borrow_mut().remove(&id);
+    }
+
+    /// The connection to `id` that this node dialled.
+    pub fn dialled(&self, id: NodeId) -> Option<Rc<Connection>> {
+        self.peers.borrow().get(&id)?.dialled.clone()
+    }
+
+    pub fn set_trouble(&self, id: NodeId, trouble: String) {
+        if let Some(peer) = self.peers.borrow_mut().get_mut(&id) {
+            peer.trouble = Some(trouble);
+        }
+    }
+
+    pub fn trouble(&self, id: NodeId) -> Option<String> {
+        self.peers.borrow().get(&id)?.trouble.clone()
+    }
+
+    pub fn addresses(&self, id: NodeId) -> Addresses {
+        self.peers.borrow().get(&id).map(|peer| peer.addresses.clone()).unwrap_or_default()
+    }
+
+    /// The counters of the traffic to and from `id`. For an unknown peer they are new, and not stored.
+    pub fn traffic(&self, id: NodeId) -> Rc<Traffic> {
+        self.peers.borrow().get(&id).map(|peer| Rc::clone(&peer.traffic)).unwrap_or_default()
+    }
+
+    /// Figures about the connections to `id`.
+    pub fn figures(&self, id: NodeId) -> PeerTraffic {
+        let peers = self.peers.borrow();
+        let Some(peer) = peers.get(&id) else { return PeerTraffic::default() };
+        let (sent_bytes, received_bytes) = peer.traffic.bytes();
+        let (sending, receiving) = (self.snapshots.sending(id), self.snapshots.receiving(id));
+        let epoch_ns = peer.traffic.epoch_ns();
+        PeerTraffic { connections: peer.connects, sent_bytes, received_bytes, sending, receiving, epoch_ns }
+    }
+
+    pub fn certificates_trouble(&self) -> Option<String> {
+        self.options.tls.as_ref()?.trouble((self.options.now)().wall_ns / 1_000_000_000)
+    }
+
+    /// Whether this node has long been connected to peers that it dialled, but no peer has dialled it: probably none
+    /// can.
+    pub fn is_out_of_reach(&self) -> bool {
+        matches!(self.reach.get(), Reach::OnlyDials(since) if since.elapsed() >= self.options.out_of_reach_after)
+    }
+
+    /// Asks `id` to dial this node and receive a snapshot over that connection, because this node may not be able to
+    /// dial `id`. Returns `false` if `id` is not connected.
+    pub fn request_dial(&self, id: NodeId) -> bool {
+        let is_asked = self.put(id, |batch| batch.formation(DIAL_REQUEST));
+        self.flush(id);
+        is_asked
+    }
+
+    pub fn connected(&self, id: NodeId) -> bool {
+        self.peers.borrow().get(&id).is_some_and(|peer| peer.route().is_some_and(|route| route.is_open()))
+    }
+
+    pub fn all_connected(&self) -> Vec<NodeId> {
+        let peers = self.peers.borrow();
+        let open = peers.iter().filter(|(_, peer)| peer.route().is_some_and(|route| route.is_open()));
+        open.map(|(id, _)| *id).collect()
+    }
+
+    /// Whether this node is closing its connections ([`Self::disconnect`]).
+    pub fn is_closing(&self) -> bool {
+        self.closing.get()
+    }
+
+    /// Stops dialling, sends Goodbye on every connection and waits until the peers have closed them.
+    pub async fn disconnect(&self) {
+        self.closing.set(true);
+        self.snapshots.end_all(self);
+        let ids: Vec<_> = self.peers.borrow().keys().copied().collect();
+        for id in ids {
+            self.flush(id);
+            if let Some(peer) = self.peers.borrow_mut().get_mut(&id) {
+                peer.abort_dialer();
+            }
+        }
+        // A pending handshake may add another connection.
+        while let Some(connection) = self.send_goodbye() {
+            connection.closed().await;
+        }
+        self.clients.disconnect(self).await;
+        self.tools.disconnect().await;
+    }
+
+    /// Sends Goodbye on all open connections. Returns one of them.
+    fn send_goodbye(&self) -> Option<Rc<Connection>> {
+        let peers = self.peers.borrow();
+        let open = peers.values().flat_map(Peer::connections).filter(|connection| connection.is_open());
+        open.inspect(|connection| connection.send_goodbye()).last().cloned()
+    }
+
+    pub fn stop(&self) {
+        if self.tasks.are_stopped() {
+            return;
+        }
+        let ids: Vec<_> = self.peers.borrow().keys().copied().collect();
+        for id in ids {
+            self.flush(id);
+        }
+        self.clients.stop(self);
+        for peer in std::mem::take(&mut *self.peers.borrow_mut()).values() {
+            peer.connections().for_each(|connection| {
+                connection.close();
+            });
+        }
+        self.tasks.stop();
+    }
+}

@@ -1,0 +1,56 @@
+//! Figures about each peer's connections, for the status: bytes, snapshots on their way, and the peer's clock.
+
+use std::cell::Cell;
+
+use crate::engine::Now;
+use crate::transport::snapshots::Progress;
+
+/// Bytes on the sockets. All connections of one peer share this.
+#[derive(Debug, Default)]
+pub(in crate::transport) struct Traffic {
+    sent: Cell<u64>,
+    received: Cell<u64>,
+    epoch_ns: Cell<Option<i64>>,
+}
+
+impl Traffic {
+    pub fn send(&self, bytes: usize) {
+        self.sent.set(self.sent.get() + bytes as u64);
+    }
+
+    pub fn receive(&self, bytes: usize) {
+        self.received.set(self.received.get() + bytes as u64);
+    }
+
+    /// Stores the wall clock that the peer has reported. `now` is the time at which the report arrived.
+    pub fn set_wall_clock(&self, wall_ns: u64, now: Now) {
+        self.epoch_ns.set(Now { wall_ns, ..now }.epoch_ns());
+    }
+
+    pub fn epoch_ns(&self) -> Option<i64> {
+        self.epoch_ns.get()
+    }
+
+    /// The numbers of sent and received bytes.
+    pub fn bytes(&self) -> (u64, u64) {
+        (self.sent.get(), self.received.get())
+    }
+}
+
+/// Figures about the connections to one peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PeerTraffic {
+    /// How often the peer became connected.
+    pub connections: u64,
+    /// Bytes sent to it.
+    pub sent_bytes: u64,
+    /// Bytes received from it.
+    pub received_bytes: u64,
+    /// The snapshot that this node sends to it.
+    pub sending: Option<Progress>,
+    /// The snapshot that it sends to this node.
+    pub receiving: Option<Progress>,
+    /// The peer's wall clock at the moment when this machine's boottime was 0, in nanoseconds since the Unix epoch;
+    /// `None` if it has reported none.
+    pub epoch_ns: Option<i64>,
+}

@@ -1,0 +1,316 @@
+//! TLS 1.3 for the port of a node, and for nodes, clients and tools that dial one.
+//!
+//! Nodes show each other certificates of the same CA. Sessions are never resumed: each connection is checked with the
+//! certificates that are valid when it begins.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `pem` | reads certificate and key files |
+//! | [`certificate`] | the names, roles and dates in a certificate |
+//! | `secure` | TLS handshakes, and their errors for people |
+//! | `session`, `stream` | encrypted connections |
+
+pub mod certificate;
+pub(in crate::transport) mod pem;
+pub(super) mod secure;
+pub(super) mod session;
+pub(super) mod stream;
+
+use std::cell::RefCell;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::client::Resumption;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::version::TLS13;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio::time::Instant;
+
+use crate::transport::tls::certificate::{is_complete, life_s, Rights};
+
+/// The files are read at most once in this interval.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A warning starts this long before a certificate expires, or later if the certificate is valid only for weeks.
+const WARN_S: u64 = 30 * DAY_S;
+const DAY_S: u64 = 24 * 60 * 60;
+
+/// The certificate files, all in PEM form.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Files {
+    /// This side's certificate, followed by those between it and the CA.
+    pub cert: Option<PathBuf>,
+    /// The private key of `cert`.
+    pub key: Option<PathBuf>,
+    /// The certificates of the CAs that must have signed the other side's.
+    pub ca: PathBuf,
+    /// The rights of a client without a certificate.
+    pub anonymous: Rights,
+}
+
+/// An error in the files. The message says which file is wrong, and what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TlsError {
+    /// A file cannot be read, or does not contain what it should.
+    #[error("TLS({field}={path:?}): {problem}")]
+    Wrong {
+        /// The argument of `aioraft.TLS`.
+        field: &'static str,
+        /// Its path.
+        path: PathBuf,
+        /// What is wrong, and what to do.
+        problem: String,
+    },
+    /// There is no certificate to show.
+    #[error("TLS(cert=None): {0} shows a certificate: give cert= and key=")]
+    NoCertificate(&'static str),
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct PemContents {
+    own: Option<(Vec<u8>, Vec<u8>)>,
+    ca: Vec<u8>,
+}
+
+impl Files {
+    fn read(&self) -> Result<PemContents, TlsError> {
+        let read = |field, path: &PathBuf| {
+            fs::read(path).map_err(|error| self.wrong(field, format!("the file cannot be read: {error}")))
+        };
+        let own = match (&self.cert, &self.key) {
+            (Some(cert), Some(key)) => Some((read("cert", cert)?, read("key", key)?)),
+            _ => None,
+        };
+        Ok(PemContents { own, ca: read("ca", &self.ca)? })
+    }
+
+    fn wrong(&self, field: &'static str, problem: impl Into<String>) -> TlsError {
+        let path = match field {
+            "cert" => self.cert.clone(),
+            "key" => self.key.clone(),
+            _ => Some(self.ca.clone()),
+        };
+        TlsError::Wrong { field, path: path.unwrap_or_default(), problem: problem.into() }
+    }
+
+    /// The configuration to dial nodes.
+    ///
+    /// # Errors
+    /// The files cannot be used.
+    pub fn client(&self) -> Result<Arc<ClientConfig>, TlsError> {
+        self.client_with(&self.read()?)
+    }
+
+    fn client_with(&self, contents: &PemContents) -> Result<Arc<ClientConfig>, TlsError> {
+        let builder = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])
+            .map_err(|error| self.wrong("ca", error.to_string()))?
+            .with_root_certificates(self.roots(contents)?);
+        let mut config = match self.own(contents)? {
+            Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(|error| self.mismatch(&error))?,
+            None => builder.with_no_client_auth(),
+        };
+        config.resumption = Resumption::disabled();
+        Ok(Arc::new(config))
+    }
+
+    fn server_with(&self, contents: &PemContents) -> Result<Arc<ServerConfig>, TlsError> {
+        let (chain, key) = self.own(contents)?.ok_or(TlsError::NoCertificate("a node"))?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots(contents)?, provider());
+        let verifier = match self.anonymous {
+            Rights::NONE => verifier,
+            _ => verifier.allow_unauthenticated(),
+        };
+        let verifier = verifier.build().map_err(|error| self.wrong("ca", error.to_string()))?;
+        let mut config = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])
+            .map_err(|error| self.wrong("cert", error.to_string()))?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(chain, key)
+            .map_err(|error| self.mismatch(&error))?;
+        config.send_tls13_tickets = 0;
+        Ok(Arc::new(config))
+    }
+
+    fn roots(&self, contents: &PemContents) -> Result<Arc<RootCertStore>, TlsError> {
+        let mut roots = RootCertStore::empty();
+        for certificate in self.certificates("ca", &contents.ca)? {
+            roots.add(certificate).map_err(|error| self.wrong("ca", format!("it is no CA's certificate: {error}")))?;
+        }
+        Ok(Arc::new(roots))
+    }
+
+    fn certificates(&self, field: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        pem::certificates(pem).map_err(|problem| self.wrong(field, problem))
+    }
+
+    fn own(&self, contents: &PemContents) -> Result<Option<Own>, TlsError> {
+        let Some((cert, key)) = &contents.own else { return Ok(None) };
+        let chain = self.certificates("cert", cert)?;
+        Ok(Some((chain, pem::private_key(key).map_err(|problem| self.wrong("key", problem))?)))
+    }
+
+    fn mismatch(&self, error: &rustls::Error) -> TlsError {
+        match error {
+            rustls::Error::InconsistentKeys(_) => self
+                .wrong("key", "it is not the key of the certificate in cert=, where this node's own must be the first"),
+            other => self.wrong("key", format!("it cannot be used: {other}")),
+        }
+    }
+}
+
+type Own = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+
+/// The provider is ring, because it needs only a C compiler. It is deprecated, because it has no key exchange that
+/// resists quantum computers (docs/security.md).
+#[allow(deprecated)]
+fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// When a certificate expires, in seconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Expiring {
+    at_s: u64,
+    warn_from_s: u64,
+    /// The argument of `aioraft.TLS` that names its file.
+    field: &'static str,
+}
+
+impl Expiring {
+    fn new(certificate: &CertificateDer<'_>, field: &'static str) -> Option<Self> {
+        let life = life_s(certificate)?;
+        let warn_s = WARN_S.min(life.end.saturating_sub(life.start) / 10 * 3);
+        Some(Self { at_s: life.end, warn_from_s: life.end.saturating_sub(warn_s), field })
+    }
+}
+
+/// The TLS configurations for new connections.
+#[derive(Clone)]
+pub struct Configs {
+    /// For incoming connections.
+    pub server: Arc<ServerConfig>,
+    /// For connections that this node dials.
+    pub client: Arc<ClientConfig>,
+    /// The first certificate to expire of those that every connection needs.
+    first: Option<Expiring>,
+    /// Whether `cert=` contains the whole chain from this node's certificate to one in `ca=`.
+    is_complete: bool,
+}
+
+impl Configs {
+    fn new(files: &Files, contents: &PemContents) -> Result<Self, TlsError> {
+        let (server, client) = (files.server_with(contents)?, files.client_with(contents)?);
+        let (chain, _) = files.own(contents)?.ok_or(TlsError::NoCertificate("a node"))?;
+        let ca = files.certificates("ca", &contents.ca)?;
+        // Of several CAs, only the last to expire counts: an old one may expire while it is being replaced.
+        let own = chain.iter().filter_map(|it| Expiring::new(it, "cert")).min();
+        let last = ca.iter().filter_map(|it| Expiring::new(it, "ca")).max();
+        let first = own.into_iter().chain(last).min();
+        Ok(Self { server, client, first, is_complete: is_complete(&chain, &ca) })
+    }
+}
+
+/// A node's certificates. They are read again when their files change.
+pub struct Tls {
+    files: Arc<Files>,
+    state: RefCell<LoadedFiles>,
+}
+
+struct LoadedFiles {
+    configs: Configs,
+    /// The last contents of the files, whether usable or not.
+    seen: Result<PemContents, TlsError>,
+    checked_at: Instant,
+}
+
+impl Tls {
+    /// Reads the files for the first time. Blocks.
+    ///
+    /// # Errors
+    /// The files cannot be used.
+    pub fn new(files: Files) -> Result<Self, TlsError> {
+        let contents = files.read()?;
+        let configs = Configs::new(&files, &contents)?;
+        let state = RefCell::new(LoadedFiles { configs, seen: Ok(contents), checked_at: Instant::now() });
+        Ok(Self { files: Arc::new(files), state })
+    }
+
+    /// The rights of a client without a certificate.
+    pub fn anonymous(&self) -> Rights {
+        self.files.anonymous
+    }
+
+    /// The configurations for new connections.
+    pub fn configs(&self) -> Configs {
+        self.state.borrow().configs.clone()
+    }
+
+    /// When the first of the certificates that every connection needs expires, in seconds since 1970.
+    pub fn expires_s(&self) -> Option<u64> {
+        self.state.borrow().configs.first.map(|first| first.at_s)
+    }
+
+    /// What to do soon about the certificates: one sentence.
+    pub fn trouble(&self, now_s: u64) -> Option<String> {
+        let configs = self.configs();
+        let expiring = configs.first.filter(|first| first.warn_from_s <= now_s);
+        if !configs.is_complete && expiring.is_none() {
+            let problem =
+                "the CA that signed it is neither in ca= nor after it in this file: append the certificate of \
+                           the intermediate CA, or others may refuse this node";
+            return Some(self.files.wrong("cert", problem).to_string());
+        }
+        let Expiring { at_s, field, .. } = expiring?;
+        let problem = match at_s.saturating_sub(now_s) / DAY_S {
+            _ if at_s <= now_s => "a certificate in it has expired, and no new connection is made with it".to_owned(),
+            0 => "a certificate in it expires within a day".to_owned(),
+            days => format!("a certificate in it expires in {days} days"),
+        };
+        let problem = format!("{problem}: write a new one in its place, which is noticed within a minute");
+        Some(self.files.wrong(field, problem).to_string())
+    }
+
+    /// Returns blocking work that checks the files for changes, or `None` if they were checked recently. Pass its
+    /// result to [`Tls::finish_check`].
+    pub fn begin_check(&self) -> Option<impl FnOnce() -> FileCheck + Send + 'static> {
+        let mut state = self.state.borrow_mut();
+        if state.checked_at.elapsed() < CHECK_INTERVAL {
+            return None;
+        }
+        state.checked_at = Instant::now();
+        let (files, seen) = (Arc::clone(&self.files), state.seen.clone());
+        Some(move || {
+            let now = files.read();
+            let configs = match &now {
+                now if *now == seen => None,
+                Ok(contents) => Some(Configs::new(&files, contents)),
+                Err(error) => Some(Err(error.clone())),
+            };
+            FileCheck { now, configs }
+        })
+    }
+
+    /// Uses the changed files. If they cannot be used, keeps the old ones and reports the error once. Returns whether
+    /// there are new certificates.
+    ///
+    /// # Errors
+    /// The files cannot be used.
+    pub fn finish_check(&self, check: FileCheck) -> Result<bool, TlsError> {
+        let Some(configs) = check.configs else { return Ok(false) };
+        let mut state = self.state.borrow_mut();
+        state.seen = check.now;
+        state.configs = configs?;
+        Ok(true)
+    }
+}
+
+/// The result of a check of the files.
+pub struct FileCheck {
+    now: Result<PemContents, TlsError>,
+    /// The new configurations, if the files have changed.
+    configs: Option<Result<Configs, TlsError>>,
+}
