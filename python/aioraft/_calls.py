@@ -12,7 +12,7 @@ import math
 import time
 from collections.abc import Container, Iterable, Mapping
 from types import TracebackType
-from typing import Any, ClassVar, Generic, Literal, Self, TypeVar, cast, overload
+from typing import Any, ClassVar, Generic, Literal, Self, TypeVar, overload
 
 from . import _core
 from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, seconds_of
@@ -411,12 +411,15 @@ class Calls(Coordinates, Generic[R]):
             seconds = self._propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
             if core.full:
                 seconds = await wait_for_room(core, seconds)
-            if key is not None:
-                return cast(R, await core.propose(data, seconds, key=key_block(key, self._config.key_lifetime)))
-            return cast(R, await core.propose(data, seconds))
+            result: R  # not by `cast`, which would cost each proposal a call
+            if key is None:
+                result = await core.propose_in_task(data, seconds)
+            else:
+                result = await core.propose_in_task(data, seconds, key=key_block(key, self._config.key_lifetime))
         except Exception:
             await pause_after_refusals()
             raise
+        return result
 
     @overload
     async def propose_many(

@@ -348,7 +348,6 @@ class NodeGroups:
         core = group._running = self.core.open(
             group_id,
             group._who,
-            self.node.config,
             compared,
             has_batch(machine),
             has_snapshot(machine),

@@ -471,17 +471,18 @@ class ComparedMachine:
     def __init__(self, machine: StateMachine[Any]) -> None:
         self.copies = StateComparison(encode_report)
         self._machine = machine
-        self._apply, self._apply_batch = machine.apply, machine.apply_batch
+        self.own_apply = machine.apply
+        """The core calls this instead of `apply` for entries of `Node.propose` while no comparison is due."""
+        self._apply_batch = machine.apply_batch
         self.query, self.snapshot = machine.query, machine.snapshot
 
     def apply(self, entry: Entry) -> Any:
         if entry.kind != APPLICATION:
             self._receive(entry)
             return None
-        if entry.timestamp_ns < self.copies.due_ns:
-            return self._apply(entry)
-        result = self._apply(entry)
-        self._compare(entry, result)
+        result = self.own_apply(entry)
+        if entry.timestamp_ns >= self.copies.due_ns:
+            self._compare(entry, result)
         return result
 
     def apply_batch(self, entries: Sequence[Entry]) -> Any:

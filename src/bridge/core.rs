@@ -41,7 +41,7 @@ use crate::engine::command::{Command, CommandKind};
 use crate::ids::GroupId;
 use crate::measures::Limit;
 use crate::port::{now_ns, Fatal, Port, Proposal, Request, Status, Token, Wake};
-use crate::python::hints::{Data, EventLoop, Figures, FutureOf, Items, Nothing};
+use crate::python::hints::{AwaitableOf, Data, EventLoop, Figures, FutureOf, Items, Nothing};
 use crate::python::logging::Loggers;
 
 /// A node or a client of a cluster. Private: use `aioraft.Node`.
@@ -74,7 +74,7 @@ pub struct Core {
     host: Option<(Py<Self>, u64)>,
     /// The other groups of this node.
     pub(super) groups: GroupCores,
-    pub(super) settings: Settings,
+    pub(super) settings: Arc<Settings>,
     pub(super) futures: Futures,
     pub(super) machine: Machine,
     pub(super) waker: Arc<LoopWaker>,
@@ -129,7 +129,8 @@ impl Core {
         own_socket: bool,
     ) -> PyResult<Self> {
         let waker = Arc::new(LoopWaker::new()?);
-        let mut core = Self::idle(&r#loop.0, config, node_id, state_machine, batch, snapshots, waker)?;
+        let mut core =
+            Self::idle(&r#loop.0, Settings::read(config)?.into(), node_id, state_machine, batch, snapshots, waker)?;
         let options = NodeOptions {
             id: node_id,
             members,
@@ -151,7 +152,7 @@ impl Core {
         if let Some(dir) = &options.data_dir {
             owner::close_in_children(dir);
         }
-        core.state.get_mut().lifecycle.options = Some(Start::Node(options));
+        core.state.get_mut().lifecycle.options = Some(Start::Node(Box::new(options)));
         Ok(core)
     }
 
@@ -183,7 +184,8 @@ impl Core {
             None => LoopWaker::new()?,
             Some((host, number)) => host.get().waker_of_group(*number),
         };
-        let mut core = Self::idle(&r#loop.0, config, 0, state_machine, false, false, Arc::new(waker))?;
+        let mut core =
+            Self::idle(&r#loop.0, Settings::read(config)?.into(), 0, state_machine, false, false, Arc::new(waker))?;
         core.is_client = true;
         if let Some((host, _)) = &host {
             core.logs.queue = Arc::clone(&host.get().logs.queue);
@@ -205,11 +207,11 @@ impl Core {
             group: None,
         };
         core.state.get_mut().lifecycle.options = Some(match group {
-            None => Start::Client(options),
+            None => Start::Client(Box::new(options)),
             Some((host, group, name)) => {
                 core.group_name = Some(name);
                 let options = client::ClientOptions { group: Some(group), ..options };
-                Start::Beside(options, Arc::clone(&host.get().running(r#loop.0.py())?.inbox))
+                Start::Beside(Box::new(options), Arc::clone(&host.get().running(r#loop.0.py())?.inbox))
             }
         });
         Ok(core)
@@ -265,29 +267,19 @@ impl Core {
         kind: u8,
         key: Option<&[u8]>,
     ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
-        let (py, this) = (slf.py(), slf.get());
-        this.check_call(py)?;
-        let prefix = match key {
-            None => Prefix::Kind(payload::kind(kind)?),
-            Some(key) => Prefix::Key(payload::key(key)?),
-        };
-        let command = this.copy(py, &data.0, prefix)?;
-        let times = deadline(timeout)?;
-        let port = this.running(py)?;
-        this.check_time(timeout)?;
-        let future = this.futures.create(py)?;
-        let next = {
-            let mut state = this.state.lock();
-            let proposal = state.calls.propose(future.clone().unbind(), command, times);
-            state.outbox.put(proposal)
-        };
-        match next {
-            Next::Wait => (),
-            Next::Schedule => this.schedule_flush(slf),
-            Next::Send(proposal) => port.inbox.propose(proposal),
-            Next::SendAll(proposals) => port.inbox.propose_many(proposals),
-        }
-        Ok(future.into())
+        Self::send_proposal(slf, &data, timeout, kind, key, Futures::create).map(Into::into)
+    }
+
+    /// The same as `propose` at a lower cost, for a task that awaits the result at once and does nothing else with it.
+    #[pyo3(signature = (data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None))]
+    fn propose_in_task<'py>(
+        slf: &Bound<'py, Self>,
+        data: Data<'_, 'py>,
+        timeout: Option<f64>,
+        kind: u8,
+        key: Option<&[u8]>,
+    ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
+        Self::send_proposal(slf, &data, timeout, kind, key, Futures::create_for_task).map(Into::into)
     }
 
     /// Propose a copy of `data` for a thread that waits: `call.end(result, exception)` is called on the loop's thread, as
@@ -731,7 +723,7 @@ impl Core {
     /// Creates a node, or a client with the id 0, without its options.
     pub(super) fn idle(
         event_loop: &Bound<'_, PyAny>,
-        config: &Bound<'_, PyAny>,
+        settings: Arc<Settings>,
         node_id: u64,
         state_machine: &Bound<'_, PyAny>,
         batch: bool,
@@ -746,7 +738,7 @@ impl Core {
             group_name: None,
             host: None,
             groups: GroupCores::default(),
-            settings: Settings::read(config)?,
+            settings,
             logs: Logs {
                 queue: Arc::new(LogQueue::new(Arc::clone(&waker), node_id)),
                 loggers: Loggers::new(event_loop.py())?,
@@ -760,6 +752,40 @@ impl Core {
             is_applying: AtomicBool::new(false),
             state: Mutex::default(),
         })
+    }
+
+    /// Proposes `data`, and returns the future that `create` has made for it.
+    fn send_proposal<'py>(
+        slf: &Bound<'py, Self>,
+        data: &Data<'_, 'py>,
+        timeout: Option<f64>,
+        kind: u8,
+        key: Option<&[u8]>,
+        create: impl FnOnce(&Futures, Python<'py>) -> PyResult<Bound<'py, PyAny>>,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let (py, this) = (slf.py(), slf.get());
+        this.check_call(py)?;
+        let prefix = match key {
+            None => Prefix::Kind(payload::kind(kind)?),
+            Some(key) => Prefix::Key(payload::key(key)?),
+        };
+        let command = this.copy(py, &data.0, prefix)?;
+        let times = deadline(timeout)?;
+        let port = this.running(py)?;
+        this.check_time(timeout)?;
+        let future = create(&this.futures, py)?;
+        let next = {
+            let mut state = this.state.lock();
+            let proposal = state.calls.propose(future.clone().unbind(), command, times);
+            state.outbox.put(proposal)
+        };
+        match next {
+            Next::Wait => (),
+            Next::Schedule => this.schedule_flush(slf),
+            Next::Send(proposal) => port.inbox.propose(proposal),
+            Next::SendAll(proposals) => port.inbox.propose_many(proposals),
+        }
+        Ok(future)
     }
 
     /// The waker of a group, which uses that of this node or client.

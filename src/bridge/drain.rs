@@ -24,6 +24,7 @@ use super::lifecycle::Phase;
 use super::locks;
 use super::machine::{self, ApplyFailed, ApplyOutcome, BATCH};
 use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
+use super::task_future::{Resolver, TaskFuture};
 use crate::port::capture::Capture;
 use crate::port::{
     now_ns, ApplicationAnswer, Applied, CallEnd, ClaimAnswer, Completion, Failure, Port, Request, Token, URGENT_TOKEN,
@@ -96,6 +97,7 @@ pub fn run(this: &Bound<'_, Core>) -> PyResult<()> {
         port,
         slice: Slice::new(),
         resolved: 0,
+        resolver: Resolver::default(),
         lock_answers: 0,
         client_answers: Vec::new(),
         for_event_loop: None,
@@ -111,6 +113,7 @@ struct Drain<'a> {
     slice: Slice,
     /// Resolved futures whose tasks may propose again.
     resolved: usize,
+    resolver: Resolver,
     lock_answers: u32,
     /// Results and answers for this node's clients.
     client_answers: Vec<ApplicationAnswer>,
@@ -190,6 +193,10 @@ impl Drain<'_> {
             }
             let Some(completion) = backlog.completions.pop_front() else { return Ok(()) };
             self.slice.step();
+            if !matches!(completion, Completion::Apply { .. }) {
+                // Tasks resume in the order in which their calls have ended.
+                self.resolver = Resolver::default();
+            }
             match completion {
                 Completion::Apply { entries, through, bytes } => {
                     if !self.core.has_stopped_applying() {
@@ -320,9 +327,18 @@ impl Drain<'_> {
                 self.core.log_apply_error(py, index, error);
             }
         }
-        if let Some(waiter) = waiter {
-            self.resolved += 1;
-            self.core.resolve(py, waiter, outcome.map_err(|error| machine::apply_error(py, index, error)));
+        let Some(waiter) = waiter else { return };
+        self.resolved += 1;
+        match (waiter.future().and_then(|future| future.bind(py).cast_exact::<TaskFuture>().ok()), outcome) {
+            (Some(future), Ok(result)) => {
+                if let Err(error) = self.resolver.resolve(future, result) {
+                    error.write_unraisable(py, Some(future));
+                }
+            }
+            (_, outcome) => {
+                self.resolver = Resolver::default();
+                self.core.resolve(py, waiter, outcome.map_err(|error| machine::apply_error(py, index, error)));
+            }
         }
     }
 

@@ -58,6 +58,11 @@ impl Entry {
         }
     }
 
+    /// Whether this is an entry of `Node.propose` from before this replicated time.
+    pub fn is_applications_before(&self, timestamp_ns: u64) -> bool {
+        self.kind == CommandKind::Application as u8 && self.timestamp_ns < timestamp_ns
+    }
+
     fn key<'a>(&'a self, py: Python<'a>) -> (u64, u64, u64, Option<u64>, u8, &'a [u8]) {
         let wall_time = self.wall_time.map(f64::to_bits);
         (self.index, self.term, self.timestamp_ns, wall_time, self.kind, self.data.as_bytes(py))

@@ -6,8 +6,10 @@ use pyo3::types::PyType;
 use pyo3::IntoPyObjectExt as _;
 use pyo3::PyTraverseError;
 
-/// An asyncio future, or the call of a thread that waits for it: an object with the methods `end(result, exception)` and
-/// `done()`.
+use super::task_future::TaskFuture;
+
+/// An asyncio future, or an object with the methods `end(result, exception)` and `done()`: a [`TaskFuture`], or the call of
+/// a thread that waits.
 pub type Future = Py<PyAny>;
 
 /// Creates, resolves and fails futures of one event loop, on its thread only.
@@ -59,6 +61,11 @@ impl Futures {
         self.create.bind(py).call0()
     }
 
+    /// A pending [`TaskFuture`].
+    pub fn create_for_task<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        Bound::new(py, TaskFuture::new(self.event_loop(py))).map(Bound::into_any)
+    }
+
     /// A future that is resolved already.
     pub fn resolved<'py>(&self, py: Python<'py>, value: impl IntoPyObject<'py>) -> PyResult<Bound<'py, PyAny>> {
         let future = self.create(py)?;
@@ -68,9 +75,9 @@ impl Futures {
 
     /// Resolves `future`, unless its caller has cancelled it.
     pub fn resolve<'py>(&self, py: Python<'py>, future: &Bound<'py, PyAny>, value: impl IntoPyObject<'py>) {
-        let set = value.into_bound_py_any(py).and_then(|value| match self.is_of_thread(future) {
-            false => self.set_result.bind(py).call1((future, value)),
-            true => future.call_method1("end", (value, py.None())),
+        let set = value.into_bound_py_any(py).and_then(|value| match self.is_asyncios(future) {
+            true => self.set_result.bind(py).call1((future, value)),
+            false => future.call_method1("end", (value, py.None())),
         });
         report(py, future, set);
     }
@@ -93,15 +100,15 @@ impl Futures {
     /// Fails `future`, unless its caller has cancelled it.
     pub fn fail<'py>(&self, py: Python<'py>, future: &Bound<'py, PyAny>, error: PyErr) {
         let error = error.into_value(py);
-        let set = match self.is_of_thread(future) {
-            false => self.set_exception.bind(py).call1((future, error)),
-            true => future.call_method1("end", (py.None(), error)),
+        let set = match self.is_asyncios(future) {
+            true => self.set_exception.bind(py).call1((future, error)),
+            false => future.call_method1("end", (py.None(), error)),
         };
         report(py, future, set);
     }
 
-    fn is_of_thread(&self, future: &Bound<'_, PyAny>) -> bool {
-        !future.get_type().is(&self.class)
+    fn is_asyncios(&self, future: &Bound<'_, PyAny>) -> bool {
+        future.get_type().is(&self.class)
     }
 
     /// Whether `future` is resolved or cancelled.

@@ -208,15 +208,13 @@ impl Groups {
     /// Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. Errors call the group
     /// `name`. Call this once for each group. The group's `Core` ends with that of the node.
     #[pyo3(signature = (
-        group: "int", name: "str", config, state_machine, batch: "bool" = false, snapshots: "bool" = false
+        group: "int", name: "str", state_machine, batch: "bool" = false, snapshots: "bool" = false
     ))]
-    #[allow(clippy::too_many_arguments)] // Python passes them by name
     fn open(
         &self,
         py: Python<'_>,
         group: GroupId,
         name: String,
-        config: &Bound<'_, PyAny>,
         state_machine: &Bound<'_, PyAny>,
         batch: bool,
         snapshots: bool,
@@ -226,7 +224,8 @@ impl Groups {
         let number = next_number();
         let waker = Arc::new(node.waker_of_group(number));
         let event_loop = node.futures.event_loop(py);
-        let mut core = Core::idle(event_loop, config, node.node_id, state_machine, batch, snapshots, waker)?;
+        let mut core =
+            Core::idle(event_loop, Arc::clone(&node.settings), node.node_id, state_machine, batch, snapshots, waker)?;
         core.machine.group = Some(name.clone());
         core.group_name = Some(name);
         core.logs.queue = Arc::clone(&node.logs.queue);

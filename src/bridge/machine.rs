@@ -1,14 +1,14 @@
 //! Calls the user's state machine.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
 use pyo3::exceptions::{
     PyBaseException, PyBaseExceptionGroup, PyException, PyMemoryError, PyOSError, PyRecursionError, PyTypeError,
 };
-use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
-use pyo3::PyTraverseError;
+use pyo3::{ffi, intern, PyTraverseError};
 
 use super::capture::Capture;
 use super::chunks::Chunks;
@@ -30,6 +30,7 @@ pub struct Machine {
     object: Py<PyAny>,
     // `apply` or `apply_batch`.
     call: Py<PyAny>,
+    shortcut: Option<Shortcut>,
     /// Whether one call applies several entries.
     pub is_batch: bool,
     // `aioraft._snapshots`
@@ -40,6 +41,14 @@ pub struct Machine {
     coroutine: Py<PyAny>,
     /// The name of the group whose state this is; `None` for the state of the node itself.
     pub group: Option<String>,
+}
+
+/// The user's own `apply`, if `object` is a `ComparedMachine`. That only passes the application's entries on until the next
+/// comparison is due, so these skip it.
+struct Shortcut {
+    apply: Py<PyAny>,
+    /// `ComparedMachine.copies.due_ns`, which only its own calls change.
+    due_ns: AtomicU64,
 }
 
 /// The result of `apply` for one entry: its return value, or the exception that it raised.
@@ -60,14 +69,25 @@ impl Machine {
         let coroutine = object.py().import("collections.abc")?.getattr("Coroutine")?.unbind();
         let snapshots = object.py().import("aioraft._snapshots")?.unbind();
         let outcomes = object.py().import("aioraft._outcomes")?.unbind();
-        Ok(Self { object: object.clone().unbind(), call, is_batch, snapshots, outcomes, coroutine, group: None })
+        let apply = if is_batch { None } else { object.getattr_opt("own_apply")? };
+        let shortcut = apply.map(|apply| Shortcut { apply: apply.unbind(), due_ns: AtomicU64::new(0) });
+        Ok(Self {
+            object: object.clone().unbind(),
+            call,
+            shortcut,
+            is_batch,
+            snapshots,
+            outcomes,
+            coroutine,
+            group: None,
+        })
     }
 
     /// Encodes a result for a client.
     pub fn encode(&self, py: Python<'_>, outcome: &ApplyOutcome<'_>) -> Vec<u8> {
         let (method, value) = match outcome {
-            Ok(value) => ("of_result", value.clone()),
-            Err(error) => ("of_error", error.value(py).clone().into_any()),
+            Ok(value) => (intern!(py, "of_result"), value.clone()),
+            Err(error) => (intern!(py, "of_error"), error.value(py).clone().into_any()),
         };
         let encoded = self.outcomes.bind(py).call_method1(method, (value,));
         // This fails only if memory is exhausted. The client then gets an empty answer, which means that its result is
@@ -134,11 +154,30 @@ impl Machine {
     pub fn apply<'py>(&self, py: Python<'py>, applied: &Applied) -> Result<ApplyOutcome<'py>, ApplyFailed> {
         let entry =
             Bound::new(py, Entry::from_applied(py, applied)).map_err(|error| self.no_entry(applied.index, error))?;
-        match self.call.bind(py).call1((entry,)) {
+        let is_plain =
+            |shortcut: &&Shortcut| entry.get().is_applications_before(shortcut.due_ns.load(Ordering::Relaxed));
+        let returned = match self.shortcut.as_ref().filter(is_plain) {
+            Some(shortcut) => shortcut.apply.bind(py).call1((entry,)),
+            None => {
+                let returned = self.call.bind(py).call1((entry,));
+                self.read_due(py);
+                returned
+            }
+        };
+        match returned {
             Ok(value) if is_awaitable(&value) => Ok(Err(self.refuse_awaitable("apply", &value))),
             Ok(value) => Ok(Ok(value)),
             Err(error) if is_result(py, &error) => Ok(Err(error)),
             Err(error) => Err(self.not_applied(py, "apply", applied.index, error)),
+        }
+    }
+
+    /// Reads when the next comparison is due. After an error, no entry takes the shortcut until the next reading.
+    fn read_due(&self, py: Python<'_>) {
+        if let Some(Shortcut { due_ns, .. }) = &self.shortcut {
+            let read = self.object.bind(py).getattr(intern!(py, "copies"));
+            let read = read.and_then(|copies| copies.getattr(intern!(py, "due_ns"))?.extract());
+            due_ns.store(read.unwrap_or(0), Ordering::Relaxed);
         }
     }
 
@@ -197,6 +236,7 @@ impl Machine {
             let restored = self.snapshots.bind(py).call_method1("restore", (&self.object, &chunks, is_chunked));
             (restored.err(), chunks.get().close())
         });
+        self.read_due(py);
         let (stopped, it) = self.stopped();
         let (message, cause) = match restored {
             Ok((None, None)) => return Ok(()),
@@ -232,6 +272,7 @@ impl Machine {
     /// For the garbage collector.
     pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(&self.object)?;
+        visit.call(self.shortcut.as_ref().map(|shortcut| &shortcut.apply))?;
         visit.call(&self.call)
     }
 }

@@ -11,6 +11,7 @@
 //! | [`call_queue`] | passes calls of other threads to an event loop |
 //! | [`call_stats`] | counts and times calls |
 //! | [`futures`] | creates, resolves and fails asyncio futures |
+//! | [`task_future`] | a cheaper future for proposals, whose tasks resume together |
 //! | [`outbox`] | batches proposals that are made together |
 //! | [`loop_waker`], [`descriptor`] | wakes the loop, with a file descriptor that it watches or a thread that calls `call_soon_threadsafe` |
 //! | [`owner`] | checks that a call comes from the thread, process and interpreter that created the node |
@@ -74,4 +75,5 @@ pub mod slab;
 pub mod start;
 pub mod state;
 pub mod status;
+pub mod task_future;
 pub mod world;

@@ -15,29 +15,28 @@ pub use crate::port::thread::{SpawnError, Spawned};
 pub use crate::transport::tls::certificate::Rights;
 pub use crate::transport::tls::Files;
 
-/// The driver that a `Core` runs.
-#[allow(clippy::large_enum_variant)] // each `Core` has only one
+/// The driver that a `Core` runs. The options are boxed, because each group has a `Core` without them.
 pub enum Start {
     /// A node of a cluster.
-    Node(NodeOptions),
+    Node(Box<NodeOptions>),
     /// The echo driver, which has no Raft.
     #[cfg(feature = "echo")]
-    Echo(NodeOptions),
+    Echo(Box<NodeOptions>),
     /// A client of a cluster.
-    Client(client::ClientOptions),
+    Client(Box<client::ClientOptions>),
     /// A client on the thread of another driver, which has this inbox.
-    Beside(client::ClientOptions, Arc<Inbox>),
+    Beside(Box<client::ClientOptions>, Arc<Inbox>),
 }
 
 /// Starts the driver's thread. `application` wakes the event loop when the driver has completions.
 pub fn start(start: Start, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
     match start {
-        Start::Node(options) => crate::driver::spawn(options, application),
+        Start::Node(options) => crate::driver::spawn(*options, application),
         #[cfg(feature = "echo")]
-        Start::Echo(options) => echo::spawn(options, application),
-        Start::Client(options) => client::spawn(options, application),
+        Start::Echo(options) => echo::spawn(*options, application),
+        Start::Client(options) => client::spawn(*options, application),
         Start::Beside(options, inbox) => {
-            let (port, client) = client::beside(options, application);
+            let (port, client) = client::beside(*options, application);
             inbox.request(Request::Client(client));
             Ok(Spawned { port, thread: None })
         }

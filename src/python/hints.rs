@@ -38,6 +38,29 @@ impl<'py, T: IntoPyObject<'py>> IntoPyObject<'py> for FutureOf<'py, T> {
     }
 }
 
+/// An awaitable whose result is a `T`.
+pub struct AwaitableOf<'py, T>(Bound<'py, PyAny>, PhantomData<fn() -> T>);
+
+impl<'py, T> From<Bound<'py, PyAny>> for AwaitableOf<'py, T> {
+    fn from(awaitable: Bound<'py, PyAny>) -> Self {
+        Self(awaitable, PhantomData)
+    }
+}
+
+impl<'py, T: IntoPyObject<'py>> IntoPyObject<'py> for AwaitableOf<'py, T> {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = Infallible;
+
+    #[cfg(feature = "stubs")]
+    const OUTPUT_TYPE: PyStaticExpr =
+        type_hint_subscript!(type_hint_identifier!("collections.abc", "Awaitable"), T::OUTPUT_TYPE);
+
+    fn into_pyobject(self, _: Python<'py>) -> Result<Self::Output, Self::Error> {
+        Ok(self.0)
+    }
+}
+
 /// A tuple of any number of `T`.
 pub struct TupleOf<T>(Py<PyTuple>, PhantomData<fn() -> T>);
 

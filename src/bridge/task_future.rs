@@ -1,0 +1,264 @@
+//! `TaskFuture`: a future that only one task awaits. `Wakeups`: resumes many of these tasks in one callback of the loop.
+//!
+//! An `asyncio.Future` runs eight functions of the loop that are written in Python: to create it, to schedule its
+//! callback, and to run that. Under load they took a third of the event loop's time. A task accepts any object with the
+//! attribute `_asyncio_future_blocking` (`asyncio.isfuture`), and `TaskFuture` has only what a task uses of a future.
+
+use parking_lot::Mutex;
+use pyo3::exceptions::asyncio::{CancelledError, InvalidStateError};
+use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyStopIteration};
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+use pyo3::{intern, PyTraverseError, PyVisit};
+
+/// The result of a call, for the task that has made the call and awaits it at once.
+#[pyclass(frozen, module = "aioraft._core")]
+pub struct TaskFuture {
+    event_loop: Py<PyAny>,
+    shared: Mutex<Progress>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// `None` while the future is pending.
+    end: Option<FutureEnd>,
+    task: Option<Callback>,
+    /// The task has yielded this future by `await`, and not by a bare `yield`. asyncio checks that.
+    is_blocking: bool,
+}
+
+enum FutureEnd {
+    Result(Py<PyAny>),
+    Exception(Py<PyBaseException>),
+    /// The message for `CancelledError`.
+    Cancelled(Option<Py<PyAny>>),
+}
+
+/// What resumes a task, and the `contextvars.Context` in which the task runs.
+struct Callback {
+    function: Py<PyAny>,
+    context: Py<PyAny>,
+}
+
+impl TaskFuture {
+    /// A pending future.
+    pub fn new(event_loop: &Bound<'_, PyAny>) -> Self {
+        Self { event_loop: event_loop.clone().unbind(), shared: Mutex::default() }
+    }
+
+    /// Ends a pending future. Returns false if it had ended before.
+    fn settle(&self, end: FutureEnd) -> bool {
+        let mut shared = self.shared.lock();
+        if shared.end.is_some() {
+            drop(shared); // before `end`, whose release can run Python code
+            return false;
+        }
+        shared.end = Some(end);
+        true
+    }
+
+    /// Lets the loop resume the task in a callback of its own, as `asyncio.Future` does.
+    fn schedule(this: &Bound<'_, Self>) -> PyResult<()> {
+        let py = this.py();
+        let Some(Callback { function, context }) = this.get().shared.lock().task.take() else { return Ok(()) };
+        let named = PyDict::new(py);
+        named.set_item(intern!(py, "context"), context)?;
+        this.get().event_loop.call_method(py, intern!(py, "call_soon"), (function, this), Some(&named)).map(drop)
+    }
+
+    /// Resumes the task now. It runs until its next `await`.
+    fn resume(this: &Bound<'_, Self>) -> PyResult<()> {
+        let py = this.py();
+        let Some(Callback { function, context }) = this.get().shared.lock().task.take() else { return Ok(()) };
+        context.call_method1(py, intern!(py, "run"), (function, this)).map(drop)
+    }
+
+    /// The result or the exception; `None` while the future is pending.
+    fn outcome(&self, py: Python<'_>) -> Option<PyResult<Py<PyAny>>> {
+        let end = self.shared.lock().end.as_ref().map(|end| end.clone_ref(py))?;
+        Some(match end {
+            FutureEnd::Result(result) => Ok(result),
+            FutureEnd::Exception(error) => Err(PyErr::from_value(error.into_bound(py).into_any())),
+            FutureEnd::Cancelled(None) => Err(CancelledError::new_err(())),
+            FutureEnd::Cancelled(Some(message)) => Err(CancelledError::new_err((message,))),
+        })
+    }
+}
+
+impl FutureEnd {
+    fn clone_ref(&self, py: Python<'_>) -> Self {
+        match self {
+            Self::Result(result) => Self::Result(result.clone_ref(py)),
+            Self::Exception(error) => Self::Exception(error.clone_ref(py)),
+            Self::Cancelled(message) => Self::Cancelled(message.as_ref().map(|message| message.clone_ref(py))),
+        }
+    }
+}
+
+#[pymethods]
+impl TaskFuture {
+    fn __await__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __iter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __next__<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, Self>> {
+        if let Some(outcome) = slf.get().outcome(slf.py()) {
+            return Err(PyStopIteration::new_err((outcome?,)));
+        }
+        slf.get().shared.lock().is_blocking = true;
+        Ok(slf.clone())
+    }
+
+    #[getter(_asyncio_future_blocking)]
+    fn is_blocking(&self) -> bool {
+        self.shared.lock().is_blocking
+    }
+
+    #[setter(_asyncio_future_blocking)]
+    fn set_blocking(&self, is_blocking: bool) {
+        self.shared.lock().is_blocking = is_blocking;
+    }
+
+    /// As `asyncio.Future.get_loop`.
+    fn get_loop(&self, py: Python<'_>) -> Py<PyAny> {
+        self.event_loop.clone_ref(py)
+    }
+
+    /// As `asyncio.Future.add_done_callback`, for one callback.
+    #[pyo3(signature = (function, /, *, context))]
+    fn add_done_callback(slf: &Bound<'_, Self>, function: Py<PyAny>, context: Py<PyAny>) -> PyResult<()> {
+        let mut shared = slf.get().shared.lock();
+        if shared.task.is_some() {
+            drop(shared);
+            return Err(PyRuntimeError::new_err("another task awaits this call already: make a call in each task"));
+        }
+        shared.task = Some(Callback { function, context });
+        let has_ended = shared.end.is_some();
+        drop(shared);
+        if has_ended {
+            Self::schedule(slf)?;
+        }
+        Ok(())
+    }
+
+    /// As `asyncio.Future.result`.
+    fn result(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        self.outcome(py).unwrap_or_else(|| Err(InvalidStateError::new_err("the call has not ended: await it")))
+    }
+
+    /// As `asyncio.Future.done`.
+    fn done(&self) -> bool {
+        self.shared.lock().end.is_some()
+    }
+
+    /// As `asyncio.Future.cancelled`.
+    fn cancelled(&self) -> bool {
+        matches!(self.shared.lock().end, Some(FutureEnd::Cancelled(_)))
+    }
+
+    /// As `asyncio.Future.cancel`.
+    #[pyo3(signature = (msg = None))]
+    fn cancel(slf: &Bound<'_, Self>, msg: Option<Py<PyAny>>) -> PyResult<bool> {
+        let was_pending = slf.get().settle(FutureEnd::Cancelled(msg));
+        if was_pending {
+            Self::schedule(slf)?;
+        }
+        Ok(was_pending)
+    }
+
+    /// End it with `exception`, or without one with `result`, unless it is cancelled.
+    fn end(slf: &Bound<'_, Self>, result: Py<PyAny>, exception: Option<Py<PyBaseException>>) -> PyResult<()> {
+        match slf.get().settle(exception.map_or(FutureEnd::Result(result), FutureEnd::Exception)) {
+            true => Self::schedule(slf),
+            false => Ok(()),
+        }
+    }
+
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.event_loop)?;
+        // If this is locked, the collector sees too few references, and so collects too little.
+        let Some(shared) = self.shared.try_lock() else { return Ok(()) };
+        if let Some(Callback { function, context }) = &shared.task {
+            visit.call(function)?;
+            visit.call(context)?;
+        }
+        match &shared.end {
+            Some(FutureEnd::Result(held) | FutureEnd::Cancelled(Some(held))) => visit.call(held),
+            Some(FutureEnd::Exception(error)) => visit.call(error),
+            Some(FutureEnd::Cancelled(None)) | None => Ok(()),
+        }
+    }
+
+    fn __clear__(&self) {
+        let held = self.shared.try_lock().map(|mut shared| std::mem::take(&mut *shared));
+        drop(held);
+    }
+}
+
+/// A callback of the event loop, which resumes the tasks of resolved futures in order.
+#[pyclass(frozen, module = "aioraft._core")]
+#[derive(Default)]
+pub struct Wakeups {
+    futures: Mutex<Vec<Py<TaskFuture>>>,
+}
+
+#[pymethods]
+impl Wakeups {
+    fn __call__(&self, py: Python<'_>) -> PyResult<()> {
+        let mut futures = std::mem::take(&mut *self.futures.lock()).into_iter();
+        let resumed = futures.try_for_each(|future| TaskFuture::resume(future.bind(py)));
+        // A task has raised KeyboardInterrupt or SystemExit, which stops the loop. It may run again.
+        futures.try_for_each(|future| TaskFuture::schedule(future.bind(py))).and(resumed)
+    }
+
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        self.futures.try_lock().map_or(Ok(()), |futures| futures.iter().try_for_each(|future| visit.call(future)))
+    }
+}
+
+/// Resolves futures, one after another within a callback of their loop. Their tasks resume together.
+#[derive(Default)]
+pub enum Resolver {
+    /// No future is resolved yet.
+    #[default]
+    Unused,
+    /// The loop will call these.
+    Together(Py<Wakeups>),
+    /// The loop is in debug mode, in which it names slow callbacks. So each task gets its own.
+    Separately,
+}
+
+impl Resolver {
+    /// Resolves `future`, unless its task has cancelled it.
+    pub fn resolve(&mut self, future: &Bound<'_, TaskFuture>, result: Bound<'_, PyAny>) -> PyResult<()> {
+        if !future.get().settle(FutureEnd::Result(result.unbind())) {
+            return Ok(());
+        }
+        if let Self::Unused = self {
+            // After an error, such as KeyboardInterrupt in the loop's code, the task must still be resumed.
+            *self = Self::begin(future.get().event_loop.bind(future.py())).or_else(|error| {
+                TaskFuture::schedule(future)?;
+                Err(error)
+            })?;
+        }
+        match self {
+            Self::Together(wakeups) => wakeups.get().futures.lock().push(future.clone().unbind()),
+            Self::Unused | Self::Separately => TaskFuture::schedule(future)?,
+        }
+        Ok(())
+    }
+
+    fn begin(event_loop: &Bound<'_, PyAny>) -> PyResult<Self> {
+        let py = event_loop.py();
+        if event_loop.call_method0(intern!(py, "get_debug"))?.is_truthy()? {
+            return Ok(Self::Separately);
+        }
+        let wakeups = Py::new(py, Wakeups::default())?;
+        event_loop.call_method1(intern!(py, "call_soon"), (&wakeups,))?;
+        Ok(Self::Together(wakeups))
+    }
+}
