@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import copy
 import functools
+import time
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias
 
@@ -30,6 +31,7 @@ from .._errors import (
 from .._outcomes import answer_of
 from .._pacing import NOTE, OBJECT, Deadline, paced_call, pause_after_refusals, wait_for_room
 from .._status import why_no_leader
+from ._admission import QUESTION_BYTES, JointAdmission
 from ._replicated import check_object_name, check_objects, check_target, schema_of
 from ._values import decoder, encoder, head
 
@@ -209,7 +211,7 @@ class Caller:
                 data = method.head + method.signature.encode(args, kwargs)
             if core.full:
                 seconds = await wait_for_room(core, seconds)
-            return await core.propose(data, seconds, OBJECT)
+            return await core.propose_in_task(data, seconds, OBJECT)
         except Exception:
             await pause_after_refusals()  # not by `paced_call`, which costs each call a coroutine
             raise
@@ -383,16 +385,12 @@ def unknown(version: int, nodes: list[int]) -> str:
 _PAUSE_S: Final = 0.01
 """The shortest time between two polls for the same condition, if entries are applied all the time."""
 
-_TOGETHER_BYTES: Final = 64 * 1024
-"""Longer arguments are sent in a separate question for each version of the command: the size of a question is
-limited."""
-
 
 class Remote:
     """Sends the calls of objects to the node that a client is connected to, and decodes the answers.
 
-    Each command takes two requests: the node first checks the arguments and the version (`_admitted`), then it proposes
-    the command.
+    Each command takes two requests: the node first checks the arguments and the version, then it proposes the command.
+    Concurrent commands share the first request (`JointAdmission`).
     """
 
     entry = Entry(0, 0, b"")
@@ -407,11 +405,14 @@ class Remote:
         self.unfinished: set[asyncio.Task[None]] = set()
         self._config = config
         self._core: Core | None = None
+        self._admission: JointAdmission | None = None
+        self._methods: dict[tuple[str, str], tuple[Method, list[Method]]] = {}
+        """The results of `_look_up`, by the names of the object and the command."""
         for name, target in check_objects(objects).items():
             self._adopt(name, target)
 
     def attach(self, core: Core) -> None:
-        self._core = core
+        self._core, self._admission = core, JointAdmission(core)
 
     def find(self, kind: type[Replicated], name: str) -> Replicated:
         """Return the object called `name`. The first call creates it, as a `kind`."""
@@ -457,46 +458,69 @@ class Remote:
         """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
         raise ConfigError("Waiters work only on nodes: on a client, use a query")
 
-    @paced_call
     async def command(
         self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: Timeout
     ) -> Any:
-        core = self.core
-        left = Deadline(seconds_of(timeout, self._config.propose_timeout))
-        newest, *earlier = target._schema().commands[name].items()
-        calls = [(newest[0], newest[1].encode(args, kwargs))]
-        for version, signature in earlier:
-            with contextlib.suppress(TypeError):  # this version takes other arguments
-                calls.append((version, signature.encode(args, kwargs)))
-        self._check_size(target, name, calls)
-        version = await self._admitted(target, name, calls, left)
-        data = head(target._name, name, version) + dict(calls)[version]
-        seconds = left.seconds()
-        if core.full:
-            seconds = await wait_for_room(core, seconds)
-        index, written = await core.propose(data, seconds, OBJECT)
-        signature = target._schema().commands[name][version]
         try:
-            return signature.read(written)
-        except ValueError as error:
-            raise ApplyError(f"{_misread(signature)}, and was applied", index) from error
+            core, admission = self._core, self._admission
+            if core is None or admission is None:
+                raise self.refusal("a call")
+            began = time.monotonic()
+            seconds = self._config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+            method, earlier = self._methods.get((target._name, name)) or self._look_up(target, name)
+            arguments = method.signature.encode(args, kwargs)
+            calls = {method: arguments}
+            for other in earlier:
+                with contextlib.suppress(TypeError):  # this version takes other arguments
+                    calls[other] = other.signature.encode(args, kwargs)
+            if len(arguments) > self._config.max_entry_bytes:
+                self._check_size(calls)
+            data = method.head + arguments
+            try:
+                is_admitted = await admission.admits(data, seconds)
+            except ReadTimeoutError as error:
+                raise not_sent(method.signature.what, str(error)) from error
+            if seconds is not None:
+                seconds = max(0.0, seconds - (time.monotonic() - began))
+            if not is_admitted:
+                left = Deadline(seconds)
+                method = await self._admitted(calls, left)
+                data, seconds = method.head + calls[method], left.seconds()
+            if core.full:
+                seconds = await wait_for_room(core, seconds)
+            index, written = await core.propose_in_task(data, seconds, OBJECT)
+            try:
+                return method.signature.read(written)
+            except ValueError as error:
+                raise ApplyError(f"{_misread(method.signature)}, and was applied", index) from error
+        except Exception:
+            await pause_after_refusals()  # not by `paced_call`, which costs each call a coroutine
+            raise
 
-    def _check_size(self, target: Replicated, name: str, calls: list[tuple[int, bytes]]) -> None:
+    def _look_up(self, target: Replicated, name: str) -> tuple[Method, list[Method]]:
+        """Return the newest version of a command, and the earlier ones."""
+        versions = target._schema().commands[name].items()
+        newest, *earlier = (Method(target, name, version, signature) for version, signature in versions)
+        return self._methods.setdefault((target._name, name), (newest, earlier))
+
+    def _check_size(self, calls: dict[Method, bytes]) -> None:
         """Raise `ProposalTooLargeError` if the arguments are too long in every version of the command."""
-        least, most = min(len(arguments) for _, arguments in calls), self._config.max_entry_bytes
+        least, most = min(map(len, calls.values())), self._config.max_entry_bytes
         if least > most:
             raise ProposalTooLargeError(
-                f"the arguments of {target._schema().commands[name][calls[0][0]].what} take {least} bytes, more than "
+                f"the arguments of {next(iter(calls)).signature.what} take {least} bytes, more than "
                 f"Config.max_entry_bytes = {most}: split them, or raise the limit on every node and here"
             )
 
-    async def _admitted(self, target: Replicated, name: str, calls: list[tuple[int, bytes]], left: Deadline) -> int:
-        """Wait until every voter knows one of these versions of a command, and return that version."""
-        newest = target._schema().commands[name][calls[0][0]]
-        is_short = sum(len(arguments) for _, arguments in calls) <= _TOGETHER_BYTES
-        parts = [calls] if is_short else [[call] for call in calls]
+    async def _admitted(self, calls: dict[Method, bytes], left: Deadline) -> Method:
+        """Wait until every voter knows one of these versions of a command, and return that version. `calls` has the
+        arguments in each, the newest first.
+        """
+        newest, by_version = next(iter(calls)), {method.version: method for method in calls}
+        asked = [(method.version, arguments) for method, arguments in calls.items()]
+        parts = [asked] if sum(map(len, calls.values())) <= QUESTION_BYTES else [[call] for call in asked]
         # The loss of a voter lets the command continue, and adds no log entry.
-        polls = [(Poll(self, CHECK_AGAIN_S), ask_admission(target._name, name, part)) for part in parts]
+        polls = [(Poll(self, CHECK_AGAIN_S), ask_admission(newest.target._name, newest.command, it)) for it in parts]
         lacking: list[int] = []
         while True:
             refused: list[ConfigError] = []
@@ -508,15 +532,15 @@ class Remote:
                     refused.append(error)
                     continue
                 except ReadTimeoutError as error:
-                    raise ProposalTimeoutError(f"{newest.what} was not sent: {error}") from error
+                    raise not_sent(newest.signature.what, str(error)) from error
                 except TimeoutError as error:
-                    raise not_sent(newest.what, self._obstacle(calls[0][0], lacking)) from error
+                    raise not_sent(newest.signature.what, self._obstacle(newest.version, lacking)) from error
                 except (FatalError, NodeClosedError) as error:  # for the core, the call is only a question
                     error.outcome = Outcome.NOT_COMMITTED
                     raise
                 version, nodes = read_admission()(written)
                 if version:
-                    return version
+                    return by_version[version]
                 missing.append(nodes)
             if not missing:
                 raise refused[0]

@@ -61,6 +61,8 @@ class Answers:
         match self._read(question):
             case ["command", target, command, calls]:
                 return self._admit(self._target(target), command, calls, caller)
+            case ["entries", entries]:
+                return caller is not None and self._admits_all(entries, caller)
             case ["query", target, query, arguments]:
                 return self._query(self._target(target), query, arguments)
             case other:
@@ -70,6 +72,21 @@ class Answers:
         if name not in self._targets:
             raise ConfigError(f"the nodes have no object {name!r}: they have {', '.join(map(repr, self._targets))}")
         return self._targets[name]
+
+    def _admits_all(self, entries: list[bytes], caller: Caller) -> bool:
+        """Return whether every voter can apply entries with this data: see `JointAdmission`."""
+        methods = set[Method]()
+        for data in entries:
+            beginning, arguments = split(data)
+            method = self._methods.by_head.get(beginning)
+            if method is None:
+                return False
+            try:
+                method.signature.decode(arguments)
+            except ValueError:
+                return False
+            methods.add(method)
+        return not any(caller.lacking(method) for method in methods)
 
     def _admit(
         self, target: Replicated, command: str, calls: list[tuple[int, bytes]], caller: Caller | None
