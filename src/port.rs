@@ -207,10 +207,13 @@ impl Completions {
         self.queue.lock().len()
     }
 
-    /// Called by the application: swaps the queue with `into`, which must be empty.
+    /// Called by the application: moves the queue to `into`, which must be empty. The first group reuses that buffer.
+    /// Other groups keep none, because thousands of them may be idle.
     pub fn take(&self, into: &mut VecDeque<Completion>) {
         debug_assert!(into.is_empty());
-        std::mem::swap(&mut *self.queue.lock(), into);
+        let reused = std::mem::take(into);
+        *into =
+            std::mem::replace(&mut *self.queue.lock(), if self.is_of_first_group { reused } else { VecDeque::new() });
     }
 
     /// Called by the application after it has applied `bytes` of a [`Completion::Apply`]. Returns the bytes that are

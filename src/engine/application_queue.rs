@@ -168,6 +168,11 @@ impl ApplicationQueue {
         (self.fresh.len(), self.fresh_bytes)
     }
 
+    /// Frees unused memory.
+    pub fn shrink(&mut self) {
+        self.fresh.shrink_to_fit();
+    }
+
     /// The entry at `index` is not for the application.
     pub fn pass(&mut self, index: u64) {
         if self.fresh_through + 1 == index {

@@ -160,6 +160,12 @@ impl Calls {
         self.proposals.len() > proposals || !self.reads.is_empty() || rare.contains(&false)
     }
 
+    /// Frees unused memory.
+    pub fn shrink(&mut self) {
+        self.proposals.shrink();
+        self.application.calls.shrink_to_fit();
+    }
+
     /// Ends all: the node closes.
     pub fn close(&mut self, failed: &mut impl FnMut(Token, Failure)) {
         self.proposals.close(failed);

@@ -98,6 +98,11 @@ impl PersistQueue {
         durable
     }
 
+    /// Frees unused memory.
+    pub fn shrink(&mut self) {
+        self.slots.shrink_to_fit();
+    }
+
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }

@@ -58,6 +58,12 @@ impl Proposals {
         Self { own, next_deadline_ns: u64::MAX, election_ticks: election_ticks as u64, ..Self::default() }
     }
 
+    /// Frees unused memory.
+    pub fn shrink(&mut self) {
+        self.window.shrink();
+        self.waiting.shrink_to_fit();
+    }
+
     pub fn add(&mut self, token: Token, command: Command, deadline_ns: u64) {
         self.next_deadline_ns = self.next_deadline_ns.min(deadline_ns);
         self.waiting.push_back((Waiter { token, deadline_ns }, command));

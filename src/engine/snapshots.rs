@@ -66,7 +66,7 @@ pub struct Snapshots {
     /// Failed attempts since the last success.
     failures: u32,
     /// A snapshot of another node that raft-rs is about to install.
-    pub arrived: Option<(SnapshotName, Replicated)>,
+    pub arrived: Option<(SnapshotName, Box<Replicated>)>,
 }
 
 /// The answer to a call for a snapshot.

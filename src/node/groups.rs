@@ -375,6 +375,7 @@ impl Node {
         if it.replica.engine.has_more() {
             self.groups.due.insert(group);
         } else if it.is_former || it.replica.engine.may_rest() {
+            it.replica.engine.free_buffers();
             self.groups.awake.remove(&group);
         }
         self.groups.alarms.remove(&(before_ns, group));

@@ -37,7 +37,8 @@ impl GroupPorts {
     pub fn push(&mut self) {
         for group in self.to_push.drain(..) {
             if let Some(GroupPort { port, completions, .. }) = self.ports.get_mut(&group) {
-                port.completions.push(completions);
+                // Without its buffer, because thousands of groups may be idle.
+                port.completions.push(&mut std::mem::take(completions));
             }
         }
     }

@@ -22,7 +22,7 @@ pub(super) struct Elections {
     pub first_election_ticks: usize,
     /// The last request for a pre-vote that this node refused because it had a leader. The candidate may have detected
     /// the end of that leader's process earlier. Once this node detects it too, it handles the request again.
-    pub refused: Option<Message>,
+    pub refused: Option<Box<Message>>,
     /// The term and the leader, as last reported to the application.
     pub leadership: Leadership,
 }
@@ -138,7 +138,7 @@ impl Engine {
             self.elections.succession.begin(earlier as u64);
             if let Some(request) = self.elections.refused.take() {
                 // If this node refuses again, nothing has changed.
-                let _ = self.handle_message(request.from, request);
+                let _ = self.handle_message(request.from, *request);
             }
         }
         has_led
@@ -160,7 +160,7 @@ impl Engine {
             self.elections.succession.move_up();
         }
         if is_pre_vote && raft.leader_id != raft::INVALID_ID {
-            self.elections.refused = Some(message.clone());
+            self.elections.refused = Some(Box::new(message.clone()));
         }
     }
 

@@ -27,7 +27,7 @@ impl Engine {
             return Err(Refused::NotAMember);
         }
         admission::admit_snapshot(&self.raw, from, &message, &name, &state)?;
-        let before = self.snapshots.arrived.replace((name, state));
+        let before = self.snapshots.arrived.replace((name, Box::new(state)));
         // For a snapshot that came too late, this does nothing.
         let _ = self.raw.step(message);
         // raft-rs ignores a snapshot that is late or not needed. It may still have to install the previous one.
@@ -119,7 +119,7 @@ impl Engine {
         let (name, state) = arrived.ok_or(Fault::StraySnapshot { index: log_id.0 })?;
         let conf_state = state.conf_state.clone();
         let changed = self.applier.state.groups.difference(&state.groups);
-        let lost = self.applier.install(name, state)?;
+        let lost = self.applier.install(name, *state)?;
         self.groups_changed(changed);
         self.snapshots.installed(name, conf_state.clone(), self.applier.applied_bytes);
         let log = self.raw.mut_store();

@@ -97,11 +97,21 @@ impl Engine {
         self.rest.idle_ticks = 0;
         // Ordinary heartbeats that are due now would follow the last one, and wake the followers.
         self.raw.raft.msgs.retain(|message| message.msg_type != MessageType::MsgHeartbeat as i32);
-        // Only leaders have these buffers. raft-rs allocates them again with the next entries.
-        self.raw.raft.maybe_free_inflight_buffers();
+        self.free_buffers();
         let followers = self.raw.raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != me).collect::<Vec<_>>();
         followers.into_iter().for_each(|id| self.send_to(id, MessageType::MsgHeartbeat, LAST));
         true
+    }
+
+    /// Frees the memory of empty queues, because this replica rests. They are as long as under its highest load.
+    pub fn free_buffers(&mut self) {
+        self.raw.raft.maybe_free_inflight_buffers();
+        self.raw.raft.msgs.shrink_to_fit();
+        self.raw.raft.raft_log.unstable.entries.shrink_to_fit();
+        self.raw.mut_store().cache.shrink();
+        self.applier.queue.shrink();
+        self.writes.queue.shrink();
+        self.calls.shrink();
     }
 
     /// Whether nothing is pending here: no call, no entry that is not committed, durable and applied, and no time at

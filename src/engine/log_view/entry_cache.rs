@@ -55,6 +55,11 @@ impl EntryCache {
         }
     }
 
+    /// Frees unused memory.
+    pub fn shrink(&mut self) {
+        self.entries.shrink_to_fit();
+    }
+
     /// Changes the limit.
     pub fn limit(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;

@@ -82,6 +82,11 @@ impl Default for Window {
 }
 
 impl Window {
+    /// Frees unused memory.
+    pub fn shrink(&mut self) {
+        self.slots.shrink_to_fit();
+    }
+
     /// Its numbers. The next proposal gets the end of the range.
     pub fn numbers(&self) -> Range<u64> {
         self.floor..self.floor + self.slots.len() as u64
