@@ -49,9 +49,9 @@ impl Client {
                 other => return Err(WireError::Unexpected(other).to_string()),
             }
         }
-        if was_open && !host.is_open || !was_open && host.session != self.session {
+        if was_open && !host.is_open || !was_open && host.session != self.session.id {
             self.open(link);
-        } else if !was_open && link.host.is_open && self.is_following {
+        } else if !was_open && link.host.is_open && self.session.is_following {
             link.put(&ClientRequest::Follow);
         }
         Ok(())
@@ -60,26 +60,26 @@ impl Client {
     fn handle_answer(&mut self, answer: Reply<'_>, host: &mut Host) -> Result<(), String> {
         match answer {
             Reply::Open { session, applied, payload_bytes_max } => {
-                let is_wanted = host.session == self.session && (host.session == 0 || host.session == session);
+                let is_wanted = host.session == self.session.id && (host.session == 0 || host.session == session);
                 if !is_wanted || session == 0 || host.is_open {
                     return Err("it opened a session that this client has not requested".to_owned());
                 }
-                (self.session, host.session) = (session, session);
+                (self.session.id, host.session) = (session, session);
                 (host.is_open, host.payload_bytes_max, host.floor) = (true, payload_bytes_max, 0);
                 self.opened(host, applied);
             }
-            Reply::Expired if host.session == self.session && self.session != 0 => {
+            Reply::Expired if host.session == self.session.id && self.session.id != 0 => {
                 host.is_open = false;
                 self.expired();
             }
             Reply::Expired => return Err("it ended a session that this client does not have".to_owned()),
-            Reply::Parting => host.cannot_serve = true,
+            Reply::Parting => host.health.cannot_serve = true,
             Reply::NoGroup { problem, reason, addresses } => {
                 let reason = printable(reason);
                 if problem == Problem::Refused {
                     self.fatal = Some(Fatal::here(reason.clone()));
                 }
-                self.is_redirected = !addresses.is_empty();
+                self.failures.is_redirected = !addresses.is_empty();
                 self.hosts.learn(addresses.lines().map(|address| Address::Tcp(printable(address))));
                 return Err(reason);
             }
@@ -104,7 +104,7 @@ impl Client {
             }
             Reply::Failed { call: HEARTBEAT, .. } => {}
             // The call is sent to the next host.
-            Reply::Failed { problem: Problem::Elsewhere, .. } => host.cannot_serve = true,
+            Reply::Failed { problem: Problem::Elsewhere, .. } => host.health.cannot_serve = true,
             Reply::Failed { call, problem, reason } => {
                 if let Some(PendingCall { token, .. }) = self.calls.take(call) {
                     let reason = printable(reason);
@@ -129,12 +129,12 @@ impl Client {
         self.calls.start_over();
         self.deliveries.advance(applied);
         {
-            let mut status = self.port.status.lock();
-            (status.id, status.obstacle) = (self.session, None);
+            let mut status = self.application.port.status.lock();
+            (status.id, status.obstacle) = (self.session.id, None);
         }
         let (id, address) = (host.id, &host.address);
         tracing::info!(host = id, %address, "connected to node {id} at {address}, which forwards this client's calls");
-        if !std::mem::replace(&mut self.has_started, true) {
+        if !std::mem::replace(&mut self.session.has_started, true) {
             self.complete(Completion::Listening { address: host.endpoint });
         }
     }
@@ -142,7 +142,7 @@ impl Client {
     /// Handles that the session has expired. Commands that were sent may be applied or not, and the client's locks are
     /// released.
     fn expired(&mut self) {
-        self.session = 0;
+        self.session.id = 0;
         let ttl = self.options.session_ttl;
         tracing::warn!(
             "this client's session has expired, and its locks are released: no node has received anything from it for \
@@ -243,20 +243,20 @@ impl Client {
     /// answers then, and may even lead.
     fn check_application(&mut self, host: &mut Host, status: &Status) {
         let (now, at, timeout) = (Instant::now(), status.application_applied, self.options.dialling.silence_timeout);
-        match host.stuck_at.filter(|_| at < status.commit) {
+        match host.health.stuck_at.filter(|_| at < status.commit) {
             Some((before, since)) if before == at => {
                 let is_awaited = self.proposals.len() > 0 || self.calls.expect_answers();
-                if now.duration_since(since) >= timeout && is_awaited && !host.cannot_serve {
+                if now.duration_since(since) >= timeout && is_awaited && !host.health.cannot_serve {
                     let id = host.id;
                     tracing::warn!(
                         host = id,
                         "the application of node {id} hangs at entry {at}, looking for another node"
                     );
-                    host.cannot_serve = true;
+                    host.health.cannot_serve = true;
                     self.hosts.avoid(id, now);
                 }
             }
-            _ => host.stuck_at = (at < status.commit).then_some((at, now)),
+            _ => host.health.stuck_at = (at < status.commit).then_some((at, now)),
         }
     }
 
@@ -264,18 +264,15 @@ impl Client {
     /// client's session would end there, and its locks with it.
     fn check_leader(&self, host: &mut Host, status: &Status) {
         let (now, timeout) = (Instant::now(), self.options.dialling.silence_timeout);
-        host.leaderless_since = (status.leader == 0).then(|| host.leaderless_since.unwrap_or(now));
-        let lacks_leader = host.leaderless_since.is_some_and(|since| now.duration_since(since) >= timeout);
-        if lacks_leader && !host.lacks_leader {
+        if host.health.note_leader(status.leader != 0, now, timeout) {
             let id = host.id;
             tracing::warn!(host = id, "node {id} has had no leader for {timeout:?}, looking for another node");
         }
-        host.lacks_leader = lacks_leader;
     }
 
     /// There is no host, and what the last one said of the leader may no longer hold.
     pub(super) fn show_disconnected(&self) {
-        let mut status = self.port.status.lock();
+        let mut status = self.application.port.status.lock();
         status.leader = None;
         status.peers.iter_mut().for_each(|peer| peer.connected = false);
     }
@@ -285,8 +282,8 @@ impl Client {
         let others = from.peers.into_iter().map(|ListedPeer { id, address, .. }| peer(id, address));
         let mut peers: Vec<_> = others.chain([peer(host, from.address)]).collect();
         peers.sort_by_key(|peer| peer.id);
-        let mut status = self.port.status.lock();
-        status.id = self.session;
+        let mut status = self.application.port.status.lock();
+        status.id = self.session.id;
         status.term = from.term;
         status.leader = Some(from.leader).filter(|leader| *leader != 0);
         status.difference = from.difference;

@@ -76,8 +76,7 @@ pub struct Host {
     /// When the connection was established, or a session was last requested.
     pub since: Instant,
     pub is_open: bool,
-    /// It closes, or cannot serve this client: another host is needed.
-    pub cannot_serve: bool,
+    pub health: HostHealth,
     /// The requested session, or 0 for a new one.
     pub session: u64,
     /// The longest payload that it accepts in a proposal.
@@ -90,6 +89,13 @@ pub struct Host {
     pub heartbeat: Instant,
     /// Whether it answers questions about the holders of locks; `None` until it has reported that.
     pub lists_locks: Option<bool>,
+}
+
+/// The signs that a client needs another host.
+#[derive(Default)]
+pub struct HostHealth {
+    /// The host closes, or cannot serve this client: another host is needed.
+    pub cannot_serve: bool,
     /// Since when it has reported no leader.
     pub leaderless_since: Option<Instant>,
     /// It has reported none for so long that it may be cut off from the others.
@@ -98,10 +104,19 @@ pub struct Host {
     pub stuck_at: Option<(u64, Instant)>,
 }
 
+impl HostHealth {
+    /// Notes whether the host reports a leader. Returns true if it has just been without one for `timeout`.
+    pub fn note_leader(&mut self, has_leader: bool, now: Instant, timeout: Duration) -> bool {
+        self.leaderless_since = (!has_leader).then(|| self.leaderless_since.unwrap_or(now));
+        let lacks_leader = self.leaderless_since.is_some_and(|since| now.duration_since(since) >= timeout);
+        !std::mem::replace(&mut self.lacks_leader, lacks_leader) && lacks_leader
+    }
+}
+
 impl Host {
     /// Whether to look for another host.
     pub fn is_to_be_left(&self) -> bool {
-        self.cannot_serve || self.lacks_leader
+        self.health.cannot_serve || self.health.lacks_leader
     }
 
     /// When the connection is closed if nothing arrives; `None` if no answer is due.
@@ -121,16 +136,13 @@ impl Link {
             endpoint,
             since: now,
             is_open: false,
-            cannot_serve: false,
+            health: HostHealth::default(),
             session: 0,
             payload_bytes_max: 0,
             floor: 0,
             unanswered_since: None,
             heartbeat: now,
             lists_locks: None,
-            leaderless_since: None,
-            lacks_leader: false,
-            stuck_at: None,
         };
         Self { duplex, host }
     }

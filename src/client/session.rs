@@ -38,35 +38,52 @@ const GOODBYE_TIMEOUT: Duration = Duration::from_millis(200);
 /// A client.
 pub struct Client {
     pub(super) options: ClientOptions,
-    pub(super) port: Port,
-    wake: Arc<Notify>,
-    /// The id of the client's session, or 0 if it has none.
-    pub(super) session: u64,
+    pub(super) application: ApplicationPort,
+    pub(super) session: OwnSession,
     links: Links,
     pub(super) hosts: Hosts,
     pub(super) proposals: Proposals,
     pub(super) calls: Calls,
-    /// Whether the application's applied index follows the host's.
-    pub(super) is_following: bool,
-    inbox: InboxBatch,
     pub(super) deliveries: Deliveries,
     pub(super) leadership: Leadership,
-    /// A node has redirected this client, so the next failure needs no warning.
-    pub(super) is_redirected: bool,
-    /// Whether a session was ever open.
-    pub(super) has_started: bool,
-    /// Consecutive nodes that have refused this client because of its options.
-    misconfigured: usize,
-    /// Why the last attempt to reach a node has failed.
-    last_error: Option<String>,
-    log_limiter: LogLimiter,
+    pub(super) failures: DialFailures,
     /// If the client is closing: the deadline of pending calls.
     closing_ns: Option<u64>,
-    /// Whether its session outlives it. See [`Request::KeepSession`].
-    keeps_session: bool,
     pub(super) fatal: Option<Fatal>,
     /// Whether there are more proposals than one round sends.
     has_more: bool,
+}
+
+/// The client's end of the queues to its application.
+pub(super) struct ApplicationPort {
+    pub port: Port,
+    pub wake: Arc<Notify>,
+    pub inbox: InboxBatch,
+}
+
+/// The session of this client.
+#[derive(Default)]
+pub(super) struct OwnSession {
+    /// Its id, or 0 if the client has no session.
+    pub id: u64,
+    /// Whether the application's applied index follows the host's.
+    pub is_following: bool,
+    /// Whether a session was ever open.
+    pub has_started: bool,
+    /// Whether it outlives the client. See [`Request::KeepSession`].
+    pub is_kept: bool,
+}
+
+/// What a client remembers of its failed attempts to reach a node.
+#[derive(Default)]
+pub(super) struct DialFailures {
+    /// A node has redirected this client, so the next failure needs no warning.
+    pub is_redirected: bool,
+    /// Consecutive nodes that have refused this client because of its options.
+    pub misconfigured: usize,
+    /// Why the last attempt to reach a node has failed.
+    pub last_error: Option<String>,
+    pub log_limiter: LogLimiter,
 }
 
 impl Client {
@@ -74,23 +91,15 @@ impl Client {
         Self {
             hosts: Hosts::new(options.addresses.clone(), Instant::now()),
             options,
-            port,
-            wake,
-            session: 0,
+            application: ApplicationPort { port, wake, inbox: InboxBatch::default() },
+            session: OwnSession::default(),
             links: Links::default(),
             proposals: Proposals::default(),
             calls: Calls::default(),
-            is_following: false,
-            inbox: InboxBatch::default(),
             deliveries: Deliveries::default(),
             leadership: Leadership::default(),
-            is_redirected: false,
-            has_started: false,
-            misconfigured: 0,
-            last_error: None,
-            log_limiter: LogLimiter::default(),
+            failures: DialFailures::default(),
             closing_ns: None,
-            keeps_session: false,
             fatal: None,
             has_more: false,
         }
@@ -122,7 +131,7 @@ impl Client {
     }
 
     async fn wait(&mut self) -> LinkEvent {
-        let (until, wake, is_reading) = (self.next_timer(), Arc::clone(&self.wake), self.is_reading());
+        let (until, wake, is_reading) = (self.next_timer(), Arc::clone(&self.application.wake), self.is_reading());
         tokio::select! {
             biased;
             event = poll_fn(|context| self.links.poll(is_reading, context)) => event,
@@ -134,12 +143,12 @@ impl Client {
 
     /// Whether to read from the host. If the application has too many results to process, it wakes the client later.
     fn is_reading(&self) -> bool {
-        self.port.completions.unapplied_bytes() <= self.options.max_unapplied_bytes
+        self.application.port.completions.unapplied_bytes() <= self.options.max_unapplied_bytes
     }
 
     fn take_inbox(&mut self) {
-        let mut inbox = std::mem::take(&mut self.inbox);
-        self.port.inbox.take(&mut inbox);
+        let mut inbox = std::mem::take(&mut self.application.inbox);
+        self.application.port.inbox.take(&mut inbox);
         for Proposal { token, command, deadline_ns } in inbox.proposals.drain(..) {
             let deadline_ns = deadline_ns.unwrap_or(u64::MAX);
             self.proposals.push(PendingProposal { token, command, deadline_ns, attempts: 0 });
@@ -147,7 +156,7 @@ impl Client {
         for request in inbox.requests.drain(..) {
             self.take_request(request);
         }
-        self.inbox = inbox;
+        self.application.inbox = inbox;
     }
 
     fn take_request(&mut self, request: Request) {
@@ -170,7 +179,7 @@ impl Client {
                 (token, deadline_ns, Question::Query { kind, is_stale, payload })
             }
             Request::Follow => {
-                if !std::mem::replace(&mut self.is_following, true) {
+                if !std::mem::replace(&mut self.session.is_following, true) {
                     if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) {
                         link.put(&ClientRequest::Follow);
                     }
@@ -186,7 +195,7 @@ impl Client {
             | Request::OfferGroups { .. }
             | Request::OpenGroup { .. } => return,
             Request::KeepSession => {
-                self.keeps_session = true;
+                self.session.is_kept = true;
                 return;
             }
             Request::Client(client) => return client.start(),
@@ -222,7 +231,7 @@ impl Client {
 
     /// Why a call that times out now has no answer.
     fn obstacle(&self) -> String {
-        match (&self.links.host, &self.last_error) {
+        match (&self.links.host, &self.failures.last_error) {
             (Some(link), _) if link.host.is_open => format!("node {} did not answer", link.host.id),
             (_, Some(error)) => format!("no node was reached: {error}"),
             (Some(link), None) => format!("node {} has opened no session yet: is there a leader?", link.host.id),
@@ -232,7 +241,7 @@ impl Client {
 
     fn show_obstacle(&self) {
         let obstacle = Some(self.obstacle());
-        self.port.status.lock().obstacle = obstacle;
+        self.application.port.status.lock().obstacle = obstacle;
     }
 
     /// Closes silent connections, sends heartbeats, and dials the next host if one is needed.
@@ -300,7 +309,7 @@ impl Client {
         if !self.options.addresses.iter().any(|given| matches!(given, Address::Tcp(_))) {
             return;
         }
-        let status = self.port.status.lock();
+        let status = self.application.port.status.lock();
         let others = status.peers.iter().filter(|peer| Some(peer.id) != host && !peer.address.is_empty());
         self.hosts.learn(others.map(|peer| Address::Tcp(peer.address.clone())));
     }
@@ -316,7 +325,7 @@ impl Client {
                 self.hosts.learn([address.clone()]);
                 let mut link = Link::new(reached, address, now);
                 self.open(&mut link);
-                self.misconfigured = 0;
+                self.failures.misconfigured = 0;
                 match &self.links.host {
                     None => {
                         self.links.host = Some(link);
@@ -326,9 +335,10 @@ impl Client {
                 }
             }
             Err(error) => {
-                self.misconfigured = if error.is_misconfiguration() { self.misconfigured + 1 } else { 0 };
+                self.failures.misconfigured =
+                    if error.is_misconfiguration() { self.failures.misconfigured + 1 } else { 0 };
                 self.unreached(&address, &error.to_string(), now);
-                if !self.has_started && self.misconfigured >= self.options.addresses.len() {
+                if !self.session.has_started && self.failures.misconfigured >= self.options.addresses.len() {
                     let message = format!("all nodes have refused this client; {address}: {error}");
                     self.fatal = Some(Fatal { is_misconfigured: true, ..Fatal::here(message) });
                 }
@@ -339,10 +349,10 @@ impl Client {
     /// Requests the client's session, or a new one if it has none.
     pub(super) fn open(&mut self, link: &mut Link) {
         let ttl_ns = u64::try_from(self.options.session_ttl.as_nanos()).unwrap_or(u64::MAX);
-        (link.host.session, link.host.since) = (self.session, Instant::now());
+        (link.host.session, link.host.since) = (self.session.id, Instant::now());
         link.put(&match self.options.group {
-            None => ClientRequest::Open { session: self.session, ttl_ns },
-            Some(group) => ClientRequest::OpenGroup { session: self.session, ttl_ns, group },
+            None => ClientRequest::Open { session: self.session.id, ttl_ns },
+            Some(group) => ClientRequest::OpenGroup { session: self.session.id, ttl_ns, group },
         });
     }
 
@@ -354,13 +364,13 @@ impl Client {
             if is_round_over && self.hosts.needs_members() {
                 self.learn_members(None);
             }
-            self.last_error = Some(format!("{address}: {reason}"));
+            self.failures.last_error = Some(format!("{address}: {reason}"));
             self.show_obstacle();
         }
         // If all nodes redirect the client, none serves it.
-        if std::mem::take(&mut self.is_redirected) && !is_round_over {
+        if std::mem::take(&mut self.failures.is_redirected) && !is_round_over {
             tracing::debug!(%address, "the node at {address} redirects this client: {reason}");
-        } else if self.log_limiter.may_log((address.to_string(), reason), now) {
+        } else if self.failures.log_limiter.may_log((address.to_string(), reason), now) {
             match is_needed {
                 true => {
                     tracing::warn!(%address, "cannot reach a node of the cluster at {address}, still trying: {reason}")
@@ -384,7 +394,7 @@ impl Client {
         let Some(mut link) = self.links.successor.take() else { return };
         match polled.and_then(|()| self.handle_answers(&mut link)) {
             // Calls that the former host has not answered are sent again.
-            Ok(()) if link.host.is_open || self.session == 0 => self.links.host = Some(link),
+            Ok(()) if link.host.is_open || self.session.id == 0 => self.links.host = Some(link),
             Ok(()) => self.links.successor = Some(link),
             Err(reason) => self.unreached(&link.host.address, &reason, Instant::now()),
         }
@@ -396,9 +406,9 @@ impl Client {
             return self.unreached(address, reason, now);
         }
         self.hosts.lost(link.host.since, now);
-        self.last_error = Some(format!("{address}: {reason}"));
+        self.failures.last_error = Some(format!("{address}: {reason}"));
         self.show_obstacle();
-        if self.closing_ns.is_none() && self.fatal.is_none() && !std::mem::take(&mut self.is_redirected) {
+        if self.closing_ns.is_none() && self.fatal.is_none() && !std::mem::take(&mut self.failures.is_redirected) {
             tracing::warn!(host = id, %address, "the connection to node {id} is lost, looking for another one: {reason}");
         }
         if self.links.successor.is_some() {
@@ -487,12 +497,12 @@ impl Client {
             return;
         }
         {
-            let mut status = self.port.status.lock();
+            let mut status = self.application.port.status.lock();
             status.pending_proposals = self.proposals.len() as u64;
             status.applied = status.applied.max(through);
             status.commit = status.commit.max(through);
         }
-        self.port.completions.push(completions);
+        self.application.port.completions.push(completions);
     }
 
     /// When the next round is due without an event.
@@ -531,7 +541,7 @@ impl Client {
         }
         self.deliver();
         if let Some(mut link) = self.links.host.take().filter(|link| link.host.is_open) {
-            if !self.keeps_session {
+            if !self.session.is_kept {
                 link.put(&ClientRequest::Close);
             }
             // If this fails, the session expires.
