@@ -137,18 +137,11 @@ struct Driver {
     begun: Instant,
     data: DataDir,
     network: Network,
-    listening: Option<Listening>,
     incoming: Incoming,
-    gate: Rc<Gate>,
-    /// The port of the first group.
-    port: Port,
-    /// The ports of the others.
+    first: FirstPort,
+    /// The ports of the other groups.
     groups: GroupPorts,
     wake: Arc<Notify>,
-    /// What the application has sent. Kept from round to round, to reuse the memory.
-    inbox: InboxBatch,
-    /// Messages to the application, which gets them at the end of the round.
-    completions: Vec<Completion>,
     reported: Reported,
     /// Limits how often the same message is logged.
     log_limiter: LogLimiter,
@@ -156,8 +149,26 @@ struct Driver {
     admin_calls: AdminCalls,
 }
 
-/// Events of the network.
+/// The port of the first group.
+struct FirstPort {
+    port: Port,
+    /// What the application has sent. Kept from round to round, to reuse the memory.
+    inbox: InboxBatch,
+    /// Messages to the application, which gets them at the end of the round.
+    completions: Vec<Completion>,
+}
+
+impl FirstPort {
+    /// Sends the application what has been delivered.
+    fn push(&mut self) {
+        self.port.completions.push(&mut self.completions);
+    }
+}
+
+/// What comes in from the network: the node's address, the gate for connections, and their events.
 struct Incoming {
+    listening: Option<Listening>,
+    gate: Rc<Gate>,
     events: Events,
     /// Received events, if a test simulates faults.
     arrivals: Option<Arrivals>,
@@ -212,18 +223,16 @@ impl Driver {
             begun,
             data: DataDir::new(persister, snapshots, captures),
             network,
-            listening,
             incoming: Incoming {
+                listening,
+                gate,
                 events,
                 arrivals: options.faults.clone().map(|faults| Arrivals::new(faults, options.id)),
                 occurred: Vec::new(),
             },
-            gate,
-            port,
+            first: FirstPort { port, inbox: InboxBatch::default(), completions },
             groups: GroupPorts::default(),
             wake,
-            inbox: InboxBatch::default(),
-            completions,
             reported: Reported::default(),
             log_limiter: LogLimiter::default(),
             admin_calls: AdminCalls::default(),
@@ -258,7 +267,7 @@ impl Driver {
         // A snapshot that cannot be read no longer matters: the node ends anyway.
         let _ = self.carry_out();
         self.groups.close_all(outcome.as_ref());
-        self.port.completions.push(&mut self.completions);
+        self.first.push();
         self.shut_down(clean).await;
         outcome
     }
@@ -303,7 +312,7 @@ impl Driver {
         self.take_captures();
         self.take_events();
         // Read before the inbox: the request that opens a woken group's port is then in the inbox or already handled.
-        let woken = std::mem::take(&mut *self.port.woken.lock());
+        let woken = std::mem::take(&mut *self.first.port.woken.lock());
         self.take_inbox()?;
         self.take_group_inboxes(woken)?;
         let has_ticked = self.node.poll(moment(self.begun), &self.network)?;
@@ -315,13 +324,13 @@ impl Driver {
         self.data.write();
         self.network.flush();
         if !self.application_hangs() {
-            self.node.hand_out(self.port.completions.unapplied_bytes())?;
+            self.node.hand_out(self.first.port.completions.unapplied_bytes())?;
             self.hand_out_of_groups()?;
             self.carry_out()?;
         }
         self.show_status(has_ticked);
         if !self.application_hangs() {
-            self.port.completions.push(&mut self.completions);
+            self.first.push();
             self.groups.push();
         }
         if let Some(ended) = self.node.ended() {
@@ -435,7 +444,7 @@ impl Driver {
 
     /// Sets the applied index at which the application must wake this thread, because a client waits for it.
     fn set_awaited_index(&self) {
-        if self.port.cursor.set_awaited(self.node.awaited_of_application(self.node.replica.group)) {
+        if self.first.port.cursor.set_awaited(self.node.awaited_of_application(self.node.replica.group)) {
             self.wake.notify_one();
         }
     }
@@ -492,7 +501,7 @@ impl Driver {
             self.node.handle_durable_batch(self.data.figures.durable_batch);
         }
         if has_record {
-            self.gate.stored();
+            self.incoming.gate.stored();
         }
         if has_readies {
             self.watch_disk(self.data.figures.last_fsync, "took");
@@ -566,11 +575,11 @@ impl Driver {
     }
 
     fn take_inbox(&mut self) -> Result<(), Stop> {
-        let mut inbox = std::mem::take(&mut self.inbox);
-        self.port.inbox.take(&mut inbox);
+        let mut inbox = std::mem::take(&mut self.first.inbox);
+        self.first.port.inbox.take(&mut inbox);
         // A request may depend on the applied index that its sender has seen. The index that is read here is at least
         // that high, because the requests were taken before.
-        self.node.handle_application_applied(self.port.cursor.applied());
+        self.node.handle_application_applied(self.first.port.cursor.applied());
         for proposal in inbox.proposals.drain(..) {
             self.node.handle_proposal(proposal);
         }
@@ -590,9 +599,9 @@ impl Driver {
         }
         for listing in inbox.listings.drain(..) {
             let (groups, found) = self.node.list_groups(&listing);
-            self.completions.push(Completion::Groups { token: listing.token, groups, found });
+            self.first.completions.push(Completion::Groups { token: listing.token, groups, found });
         }
-        self.inbox = inbox;
+        self.first.inbox = inbox;
         Ok(())
     }
 
@@ -603,7 +612,7 @@ impl Driver {
     /// Ends the network and the persist thread within a limited time. After a failure, the limit is shorter and nothing
     /// more is written.
     async fn shut_down(mut self, clean: bool) {
-        self.listening = None;
+        self.incoming.listening = None;
         if clean {
             let _ = tokio::time::timeout(GOODBYE, self.network.disconnect()).await;
         }

@@ -332,7 +332,7 @@ impl Driver {
 
     pub(super) fn status_for_operators(&mut self) -> Status {
         self.publish_status();
-        let status = self.port.status.lock().clone();
+        let status = self.first.port.status.lock().clone();
         let troubles = [self.node.obstacle(&self.network), status.out_of_reach, status.certificates_trouble];
         let trouble = troubles.into_iter().flatten().collect::<Vec<_>>();
         Status {
@@ -346,7 +346,7 @@ impl Driver {
             trouble: (!trouble.is_empty()).then(|| trouble.join("; ")),
             commit: status.commit,
             applied: status.applied,
-            application_applied: self.port.cursor.applied(),
+            application_applied: self.first.port.cursor.applied(),
             first_index: status.first_index,
             last_index: status.last_index,
             snapshot_index: status.snapshot_index,

@@ -73,7 +73,7 @@ impl Driver {
     /// The port of a group's application.
     pub(super) fn port_of(&self, group: GroupId) -> Option<&Port> {
         match group {
-            FIRST_GROUP => Some(&self.port),
+            FIRST_GROUP => Some(&self.first.port),
             _ => self.groups.ports.get(&group).map(|it| &it.port),
         }
     }
@@ -81,7 +81,7 @@ impl Driver {
     /// Hands something to the application of a group.
     pub(super) fn deliver(&mut self, group: GroupId, completion: Completion) {
         match group {
-            FIRST_GROUP => self.completions.push(completion),
+            FIRST_GROUP => self.first.completions.push(completion),
             _ => self.groups.deliver(group, completion),
         }
     }
@@ -112,18 +112,18 @@ impl Driver {
 
     /// Hands the applications of groups the entries that this round has applied, and updates the groups' status.
     pub(super) fn hand_out_of_groups(&mut self) -> Result<(), Stop> {
-        let mut of_all = self.port.completions.unapplied_bytes_of_groups();
+        let mut of_all = self.first.port.completions.unapplied_bytes_of_groups();
         for group in self.node.polled_groups() {
             let Some(port) = self.groups.ports.get(&group) else { continue };
             if port.port.cursor.set_awaited(self.node.awaited_of_application(group)) {
                 // The application has reached that index already.
-                self.port.woken.lock().insert(group);
+                self.first.port.woken.lock().insert(group);
                 self.wake.notify_one();
             }
             let completions = &port.port.completions;
             let had_room = self.node.hand_out_of_group(group, completions.unapplied_bytes(), &mut of_all)?;
             if completions.set_withheld(!had_room) {
-                self.port.woken.lock().insert(group);
+                self.first.port.woken.lock().insert(group);
                 self.wake.notify_one();
             }
             self.show_group_status(group, port);

@@ -55,7 +55,7 @@ impl Driver {
         self.reported.changes += u64::from(is_old);
         if is_old || ticks >= u64::from(Tuning::HEARTBEAT_TICKS) {
             self.publish_status();
-        } else if has_ticked || !self.completions.is_empty() {
+        } else if has_ticked || !self.first.completions.is_empty() {
             self.refresh_status();
         }
     }
@@ -80,7 +80,7 @@ impl Driver {
             ..self.members_status(&self.node.replica, &engine)
         };
         self.put_figures(&mut status, &engine);
-        *self.port.status.lock() = status;
+        *self.first.port.status.lock() = status;
     }
 
     /// Returns a status with the members of a group.
@@ -159,7 +159,7 @@ impl Driver {
     fn refresh_status(&mut self) {
         let engine = self.node.replica.engine.status();
         self.measure(&engine);
-        let mut status = self.port.status.lock();
+        let mut status = self.first.port.status.lock();
         status.groups = Some(self.node.group_counts());
         self.put_figures(&mut status, &engine);
     }
