@@ -17,11 +17,11 @@ impl Node {
     /// Handles an event of the network. Requests of operators' tools are the driver's task, because they need the
     /// status.
     pub fn handle(&mut self, event: NetworkEvent, routes: &dyn Routes) {
-        self.has_news |= !event.is_routine();
+        self.reporting.has_news |= !event.is_routine();
         let formed = self.members.borrow().formation.is_formed();
         match event {
             NetworkEvent::Up { peer, hello, .. } => {
-                self.gone.remove(&peer);
+                self.closing.gone.remove(&peer);
                 tracing::info!(node = self.id, peer, "connected to node {peer}");
                 self.replica.engine.handle_entry_limit(peer, hello.max_entry_bytes);
                 self.replica.engine.handle_route(peer);
@@ -45,7 +45,7 @@ impl Node {
             }
             NetworkEvent::Down { peer, reason, clean } => {
                 if clean {
-                    self.gone.insert(peer);
+                    self.closing.gone.insert(peer);
                     tracing::info!(node = self.id, peer, "node {peer} left: {reason}");
                 } else {
                     tracing::warn!(node = self.id, peer, "connection to node {peer} lost: {reason}");

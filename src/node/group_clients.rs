@@ -49,39 +49,40 @@ enum Door {
 impl Node {
     /// From now on, this node's application uses the groups of this kind.
     pub(super) fn offer_groups(&mut self, kind: String, replicas: u64) {
-        self.group_clients.kinds.insert(kind, replicas);
+        self.hosting.group_clients.kinds.insert(kind, replicas);
     }
 
     /// Handles the requests of a client.
     pub(super) fn take_client(&mut self, connection: u64, requests: &Requests, routes: &dyn Routes) {
         for request in requests.iter() {
             if let ClientRequest::OpenGroup { session, ttl_ns, group } = request {
-                self.group_clients.entering.insert(connection, Entering { session, ttl_ns, group });
+                self.hosting.group_clients.entering.insert(connection, Entering { session, ttl_ns, group });
             }
         }
         // A client sends nothing else before its session is open.
-        if self.group_clients.entering.contains_key(&connection) {
+        if self.hosting.group_clients.entering.contains_key(&connection) {
             return;
         }
-        let group = self.group_clients.groups.get(&connection).copied().unwrap_or(self.replica.group);
+        let group = self.hosting.group_clients.groups.get(&connection).copied().unwrap_or(self.replica.group);
         self.with_clients(group, routes, |clients, context| clients.take(context, connection, requests));
     }
 
     /// A client has disconnected.
     pub(super) fn client_left(&mut self, connection: u64, routes: &dyn Routes) {
-        self.group_clients.entering.remove(&connection);
-        let group = self.group_clients.groups.remove(&connection).unwrap_or(self.replica.group);
+        self.hosting.group_clients.entering.remove(&connection);
+        let group = self.hosting.group_clients.groups.remove(&connection).unwrap_or(self.replica.group);
         self.with_clients(group, routes, |clients, context| clients.left(context, connection));
     }
 
     /// Lets the clients use their groups that had to wait for them.
     pub(super) fn admit_to_groups(&mut self, routes: &dyn Routes) {
-        let entering = self.group_clients.entering.iter().map(|(connection, entering)| (*connection, *entering));
+        let entering =
+            self.hosting.group_clients.entering.iter().map(|(connection, entering)| (*connection, *entering));
         for (connection, Entering { session, ttl_ns, group }) in entering.collect::<Vec<_>>() {
             match self.door(group) {
                 Door::Closed => continue,
                 Door::Open => {
-                    self.group_clients.groups.insert(connection, group);
+                    self.hosting.group_clients.groups.insert(connection, group);
                     self.with_clients(group, routes, |clients, context| {
                         clients.open(context, connection, session, ttl_ns)
                     });
@@ -91,7 +92,7 @@ impl Node {
                     self.put(Output::SendToClient { connection, answer });
                 }
             }
-            self.group_clients.entering.remove(&connection);
+            self.hosting.group_clients.entering.remove(&connection);
         }
     }
 
@@ -99,9 +100,9 @@ impl Node {
     pub(super) fn dismiss_clients(&mut self, group: GroupId, problem: Problem, reason: &str) {
         let hosts = self.hosts_of(group);
         let clients =
-            self.group_clients.groups.iter().filter(|(_, of)| **of == group).map(|(connection, _)| *connection);
+            self.hosting.group_clients.groups.iter().filter(|(_, of)| **of == group).map(|(connection, _)| *connection);
         for connection in clients.collect::<Vec<_>>() {
-            self.group_clients.groups.remove(&connection);
+            self.hosting.group_clients.groups.remove(&connection);
             let (reason, hosts) = (reason.to_owned(), hosts.clone());
             let answer = ToClient::NoGroup { problem, reason, hosts };
             self.outputs.push_back(Output::SendToClient { connection, answer });
@@ -133,7 +134,7 @@ impl Node {
         match self.groups.is_in_use(group) {
             Some(true) => Door::Open,
             Some(false) if self.groups.has_stopped(group) => elsewhere(STOPPED.to_owned()),
-            Some(false) if self.group_clients.kinds.contains_key(kind) => Door::Closed,
+            Some(false) if self.hosting.group_clients.kinds.contains_key(kind) => Door::Closed,
             Some(false) => elsewhere(format!("the program of node {} has not called groups({kind:?}, ...)", self.id)),
             None => elsewhere(format!("node {} has no copy of the group", self.id)),
         }
@@ -160,11 +161,11 @@ impl Node {
         act: impl FnOnce(&mut HostedClients, &mut ClientContext<'_>) -> T,
     ) -> Option<T> {
         let (clients, replica) = match group == self.replica.group {
-            true => (&mut self.clients, &mut self.replica),
+            true => (&mut self.hosting.first, &mut self.replica),
             false => self.groups.with_clients(group)?,
         };
-        let Self { id, now, settings, outputs, for_clients: counts, .. } = self;
-        let kinds = &self.group_clients.kinds;
+        let Self { id, now, settings, outputs, .. } = self;
+        let (counts, kinds) = (&mut self.hosting.counts, &self.hosting.group_clients.kinds);
         Some(act(
             clients,
             &mut ClientContext { host: *id, now: *now, settings, replica, outputs, routes, counts, kinds },

@@ -184,7 +184,7 @@ impl Node {
             self.changes.leaving.remove(&gone);
             self.put(Output::HangUp(gone));
         }
-        if self.changes.own > 0 || self.closing.is_some() {
+        if self.changes.own > 0 || self.closing.has_begun() {
             return;
         }
         let has_old_claims = self.settings.is_new_process && self.replica.engine.has_claims_of_earlier_start();

@@ -125,18 +125,46 @@ pub struct Node {
     records: Records,
     changes: OwnChanges,
     ticks: Ticks,
+    hosting: Hosting,
+    snapshot_files: SnapshotFiles,
+    closing: Closing,
+    reporting: Reporting,
+}
+
+/// A node's part as the host of clients.
+#[derive(Default)]
+struct Hosting {
     /// The clients of the first group.
-    clients: HostedClients,
+    first: HostedClients,
     group_clients: GroupClients,
     /// The commands of all clients, counted by outcome.
-    for_clients: ForClients,
+    counts: ForClients,
     /// When the results of ended sessions were last removed.
     swept: Duration,
-    snapshot_files: SnapshotFiles,
+}
+
+/// Whether this node closes, and which peers have closed.
+#[derive(Default)]
+struct Closing {
     /// While the node closes: until when it waits for pending calls.
-    closing: Option<Duration>,
+    until: Option<Duration>,
     /// Peers that have closed properly and not come back.
     gone: BTreeSet<NodeId>,
+}
+
+impl Closing {
+    fn has_begun(&self) -> bool {
+        self.until.is_some()
+    }
+
+    /// Begins to close. If the node closes already, the earlier deadline holds.
+    fn begin(&mut self, until: Duration) {
+        self.until = Some(self.until.map_or(until, |earlier| earlier.min(until)));
+    }
+}
+
+/// What a node has to report in its status, and what it has logged.
+struct Reporting {
     /// Whether anything in the status but its figures may have changed.
     has_news: bool,
     /// Limits how often the same message is logged.
@@ -164,15 +192,10 @@ impl Node {
             changes: OwnChanges::default(),
             ticks: Ticks::new(now.up + settings.tuning.tick()),
             settings,
-            clients: HostedClients::default(),
-            group_clients: GroupClients::default(),
-            for_clients: ForClients::default(),
-            swept: now.up,
+            hosting: Hosting { swept: now.up, ..Hosting::default() },
             snapshot_files: SnapshotFiles::default(),
-            closing: None,
-            gone: BTreeSet::new(),
-            has_news: true,
-            log_limiter: LogLimiter::default(),
+            closing: Closing::default(),
+            reporting: Reporting { has_news: true, log_limiter: LogLimiter::default() },
         };
         node.store_stage(next);
         node
@@ -210,12 +233,12 @@ impl Node {
     }
 
     fn may_log(&mut self, what: impl Hash) -> bool {
-        self.log_limiter.may_log(what, self.now.up)
+        self.reporting.log_limiter.may_log(what, self.now.up)
     }
 
     /// Whether anything in the status but its figures has changed since the last call.
     pub fn take_news(&mut self) -> bool {
-        std::mem::take(&mut self.has_news)
+        std::mem::take(&mut self.reporting.has_news)
     }
 
     /// The packet was not sent, because there is no connection to `to`.
@@ -305,11 +328,11 @@ impl Node {
             Effect::Ended(token, CallEnd::Failed(_)) | Effect::Overtaken { token, .. } => self.changes.answered(*token),
             Effect::Ended(token, CallEnd::Changed { .. }) => {
                 self.changes.answered(*token);
-                self.has_news = true;
+                self.reporting.has_news = true;
             }
             Effect::Membership => self.update_peers(routes),
             Effect::Leadership(leadership) => {
-                self.has_news = true;
+                self.reporting.has_news = true;
                 if leadership.leader.is_none() {
                     // The peers that lead groups may be out of reach as well.
                     self.groups.wake_all();
@@ -345,8 +368,8 @@ impl Node {
     /// Renews the sessions of connected clients, and removes the results of ended sessions.
     fn tick_clients(&mut self, routes: &dyn Routes) {
         let now = self.now.up;
-        if now.saturating_sub(self.swept) >= SWEEP_EVERY {
-            self.swept = now;
+        if now.saturating_sub(self.hosting.swept) >= SWEEP_EVERY {
+            self.hosting.swept = now;
             self.groups.iter().chain([&self.replica]).for_each(Replica::sweep_results);
         }
         for group in self.groups.with_due_clients(now).into_iter().chain([self.replica.group]) {
@@ -358,7 +381,7 @@ impl Node {
     /// none.
     pub fn awaited_of_application(&self, group: GroupId) -> u64 {
         match group == self.replica.group {
-            true => self.clients.awaited_of_application(),
+            true => self.hosting.first.awaited_of_application(),
             false => self.groups.clients(group).map_or(u64::MAX, HostedClients::awaited_of_application),
         }
     }
@@ -366,15 +389,15 @@ impl Node {
     /// Returns the connected clients of the first group that have a session: the connection, the session, the time since
     /// the client connected, and the time since its last call.
     pub fn connected_clients(&self) -> impl Iterator<Item = (u64, NodeId, Duration, Duration)> + '_ {
-        self.clients.connected_clients(self.now.up)
+        self.hosting.first.connected_clients(self.now.up)
     }
 
     /// Returns the number of connected clients, that of their pending calls, and the counts of their commands by
     /// outcome, for all groups.
     pub fn measured_for_clients(&self) -> (u64, u64, ForClients) {
-        let counts = self.groups.all_clients().chain([&self.clients]).map(HostedClients::counts);
+        let counts = self.groups.all_clients().chain([&self.hosting.first]).map(HostedClients::counts);
         let (clients, calls) = counts.fold((0, 0), |all, (clients, calls)| (all.0 + clients, all.1 + calls));
-        (clients, calls, self.for_clients)
+        (clients, calls, self.hosting.counts)
     }
 
     /// Hands the application what the engine has applied, unless the `queued` bytes that already wait for it are too many
@@ -401,15 +424,16 @@ impl Node {
 
     /// Whether the application has asked this node to close.
     pub fn is_closing(&self) -> bool {
-        self.closing.is_some()
+        self.closing.has_begun()
     }
 
     /// Whether a closing node can end now, because no call is pending or it has waited long enough.
     pub fn is_drained(&self) -> bool {
         let is_busy = || self.replica.engine.has_pending_calls_beside(self.changes.own) || self.groups.have_calls();
         // When a whole cluster closes, the last nodes have no majority left, so their pending calls cannot succeed.
-        let is_over = |until| !is_busy() || self.now.up >= until || !self.replica.engine.has_quorum_without(&self.gone);
-        self.closing.is_some_and(is_over)
+        let is_over =
+            |until| !is_busy() || self.now.up >= until || !self.replica.engine.has_quorum_without(&self.closing.gone);
+        self.closing.until.is_some_and(is_over)
     }
 
     /// Ends all pending calls, because the application closes this node.

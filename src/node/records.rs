@@ -71,7 +71,7 @@ impl Node {
             FormationStage::Unformed | FormationStage::Prepared(_) => None,
         };
         let next = self.members.borrow_mut().formation.stored(stage);
-        self.has_news = true;
+        self.reporting.has_news = true;
         self.report_formation(self.others());
         if let Some(founders) = founders {
             self.replica.engine.handle_formed(&founders);

@@ -52,6 +52,6 @@ impl Node {
             self.groups.leave(until_ns);
         }
         let until = self.now.up.saturating_add(drain);
-        self.closing = Some(self.closing.map_or(until, |earlier| earlier.min(until)));
+        self.closing.begin(until);
     }
 }

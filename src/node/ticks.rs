@@ -101,7 +101,7 @@ impl Node {
     /// its peers know what its disk holds, or while it has files to remove.
     pub fn idle_ticks(&self) -> u32 {
         let has_files = self.snapshot_files.has_unused;
-        let is_settled = self.closing.is_none() && self.has_reported_durable() && !has_files;
+        let is_settled = !self.closing.has_begun() && self.has_reported_durable() && !has_files;
         let is_formed = self.members.borrow().formation.is_formed();
         if is_settled && is_formed {
             self.replica.engine.idle_ticks().min(self.groups.idle_ticks()) as u32

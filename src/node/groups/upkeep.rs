@@ -48,7 +48,7 @@ impl Node {
     /// Makes the calls that this node makes by itself for groups: it frees the locks of its earlier start, adapts the
     /// members of the groups that it leads, and spreads the leaders over the voters.
     pub(in crate::node) fn tick_groups(&mut self, routes: &dyn Routes) {
-        if self.closing.is_some() {
+        if self.closing.has_begun() {
             return;
         }
         self.tick_absence(routes);
