@@ -105,7 +105,7 @@ impl World {
                 let key = payload.as_slice().try_into().map(u64::from_le_bytes).expect("a client asks for a key");
                 let answer = process.application.act(Operation { key, action: ObjectAction::Read });
                 let (index, answer) = (process.application.applied, Some(word_of(answer)));
-                process.inbox.requests.push(Request::ApplicationAnswers(vec![port::ApplicationAnswer {
+                process.queues.inbox.requests.push(Request::ApplicationAnswers(vec![port::ApplicationAnswer {
                     token,
                     index,
                     answer,
@@ -178,10 +178,10 @@ impl World {
         }
         if let Some(client) = applied.command.client_header() {
             // Whichever node proposed it, the client may ask this one for the result.
-            process.results.keep(client, applied.index, word_of(answer));
+            process.queues.results.keep(client, applied.index, word_of(answer));
             let answer =
                 applied.token.map(|token| port::ApplicationAnswer { token, index: applied.index, answer: None });
-            process.inbox.requests.extend(answer.map(|answer| Request::ApplicationAnswers(vec![answer])));
+            process.queues.inbox.requests.extend(answer.map(|answer| Request::ApplicationAnswers(vec![answer])));
         } else if let Some(token) = applied.token {
             self.end_call(token, Ended::Answered { index: Some(applied.index), answer });
         }
@@ -194,7 +194,7 @@ impl World {
         if !self.plan.keeps_state {
             return;
         }
-        match &mut self.machines[machine].kept {
+        match &mut self.machines[machine].storage.kept {
             Some(kept) => {
                 kept.state.follow(state, used);
                 kept.through = through;
@@ -229,10 +229,10 @@ impl World {
         let written = self.with(place, |world, process| {
             let outcome = match fails {
                 true => Err("there was no room for it".into()),
-                false => write_snapshot(world.machines[place.machine].snapshots.as_ref(), head, state),
+                false => write_snapshot(world.machines[place.machine].storage.snapshots.as_ref(), head, state),
             };
             world.figures.snapshots += u64::from(outcome.is_ok());
-            process.captured.push((head.group, head.index, outcome));
+            process.queues.captured.push((head.group, head.index, outcome));
         });
         if written.is_some() {
             self.wake_soon(place.machine);
@@ -242,7 +242,7 @@ impl World {
     /// Replaces the application's state by that in a snapshot.
     fn restore(&mut self, machine: MachineId, process: &mut Process, file: Arc<dyn SnapshotFile>) {
         let SnapshotName { index, term, .. } = *file.name();
-        process.results.restore(&file.head().meta);
+        process.queues.results.restore(&file.head().meta);
         let bytes = file.chunks().collect::<Result<Vec<_>, _>>().expect("the file is whole").concat();
         process.application.state = ApplicationState::from_bytes(&bytes).expect("an application wrote it");
         process.application.applied = index;
@@ -253,7 +253,7 @@ impl World {
         });
         self.report(machine, &MachineEvent::Restored { index });
         self.report(machine, &MachineEvent::ApplicationDigest { applied: index, digest });
-        self.machines[machine].kept = None;
+        self.machines[machine].storage.kept = None;
         self.keep(machine, process, (index, term));
         self.resolve_barriers(process);
     }
@@ -264,7 +264,7 @@ impl World {
         for (index, token) in waiting {
             if index > application.applied {
                 application.barriers.push((index, token));
-            } else if let Some(key) = self.workload.key_of(token) {
+            } else if let Some(key) = self.callers.workload.key_of(token) {
                 let answer = application.act(Operation { key, action: ObjectAction::Read });
                 self.end_call(token, Ended::Answered { index: None, answer });
             }
@@ -283,7 +283,7 @@ impl World {
                 application.read_through = (application.read_through as f64 * begin) as u64;
                 let after = application.read_through.max(BOOTSTRAP.0);
                 application.read_through = after;
-                process.inbox.requests.push(Request::ReadApplied { token: READER, after, max_bytes });
+                process.queues.inbox.requests.push(Request::ReadApplied { token: READER, after, max_bytes });
             }
         });
         if asked.is_some() {

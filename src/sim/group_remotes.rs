@@ -10,7 +10,7 @@ use crate::engine::GroupId;
 impl World {
     /// Returns the next host of this client, one of `hosts`. Without a group, it chooses one.
     pub(super) fn host_with_group(&mut self, remote: usize, hosts: &[MachineId]) -> Option<MachineId> {
-        let known = self.remotes.all[remote].group;
+        let known = self.callers.remotes.all[remote].group;
         let groups_of = |machine: &MachineId| {
             let process = self.machines[*machine].process.as_ref();
             let groups = process.into_iter().flat_map(|process| process.groups.applications.keys());
@@ -18,21 +18,21 @@ impl World {
         };
         let is_wanted = |(_, group): &(MachineId, GroupId)| known.is_none_or(|known| known == *group);
         let found = hosts.iter().flat_map(groups_of).filter(is_wanted).collect::<Vec<_>>();
-        let rng = &mut self.remotes.rng;
+        let rng = &mut self.callers.remotes.rng;
         // The node answers that it has no copy, or that the group was removed.
         if known.is_some() && (found.is_empty() || rng.u32(0..5) == 0) {
             return rng.choice(hosts).copied();
         }
         let (machine, group) = *rng.choice(&found)?;
-        self.remotes.all[remote].group = Some(group);
+        self.callers.remotes.all[remote].group = Some(group);
         Some(machine)
     }
 
     /// The client proposes a number to its group.
     pub(super) fn call_group_remotely(&mut self, remote: usize) {
-        let Some(group) = self.remotes.all[remote].group else { return };
-        let number = self.group_clients.next_number();
-        let rng = &mut self.remotes.rng;
+        let Some(group) = self.callers.remotes.all[remote].group else { return };
+        let number = self.callers.group_clients.next_number();
+        let rng = &mut self.callers.remotes.rng;
         let deadline = (rng.u32(0..3) > 0).then(|| self.now + rng.u64(200..8000) * MS);
         self.figures.remote_calls += 1;
         self.trace.note(self.now, &[36, remote as u64, number, group], || {
@@ -44,7 +44,7 @@ impl World {
 
     /// The group of this client was removed, with its sessions.
     pub(super) fn forget_group(&mut self, remote: usize) {
-        let client = &mut self.remotes.all[remote];
+        let client = &mut self.callers.remotes.all[remote];
         (client.group, client.session) = (None, 0);
         self.give_up(remote, |_| true);
     }

@@ -108,7 +108,7 @@ impl GroupClients {
 impl World {
     pub(super) fn begin_group_clients(&mut self) {
         for machine in 0..if self.plan.groups > 0 { self.plan.machines() } else { 0 } {
-            let at = self.group_clients.rng.u64(2 * SECOND..4 * SECOND);
+            let at = self.callers.group_clients.rng.u64(2 * SECOND..4 * SECOND);
             self.schedule(at, Happening::GroupClient(machine));
         }
     }
@@ -122,21 +122,21 @@ impl World {
         let is_lull = self.now / LULL % 2 == 1;
         let pause = self.plan.group_pause;
         let one_in = if pause < PAUSE { 10_000 } else { 100 };
-        let pause = self.group_clients.rng.u64(0..if is_lull { 40 * pause } else { 2 * pause });
+        let pause = self.callers.group_clients.rng.u64(0..if is_lull { 40 * pause } else { 2 * pause });
         self.schedule(self.now + pause, Happening::GroupClient(machine));
         if !self.may_call(machine) {
             return;
         }
-        let name = format!("group-{}", self.group_clients.rng.usize(0..self.plan.groups));
-        let timeout = self.group_clients.rng.u64(100..5000) * MS;
-        let removes = self.group_clients.rng.u32(0..one_in) == 0;
+        let name = format!("group-{}", self.callers.group_clients.rng.usize(0..self.plan.groups));
+        let timeout = self.callers.group_clients.rng.u64(100..5000) * MS;
+        let removes = self.callers.group_clients.rng.u32(0..one_in) == 0;
         let deadline_ns = Some(self.machines[machine].clock.now(self.now).boottime_ns + timeout);
         let Some(mut process) = self.machines[machine].process.take() else { return };
         let known = process.groups.names.get(&name).copied();
         match known {
             Some(group) if !removes => {
-                let token = self.group_clients.next_number();
-                self.group_clients.open.insert(token, machine);
+                let token = self.callers.group_clients.next_number();
+                self.callers.group_clients.open.insert(token, machine);
                 self.trace.note(self.now, &[50, token, group], || {
                     format!("machine {machine}: proposes {token} to group {group}")
                 });
@@ -156,10 +156,10 @@ impl World {
                 };
                 self.trace.note(self.now, &[51, machine as u64], || format!("machine {machine}: {action:?} ({name})"));
                 let command = Command::of(CommandKind::Group, &action.encode());
-                let token = TABLE_CALLS + self.group_clients.table_calls;
-                self.group_clients.table_calls += 1;
-                self.group_clients.of_table.insert(token, machine);
-                process.inbox.proposals.push(Proposal { token, command, deadline_ns });
+                let token = TABLE_CALLS + self.callers.group_clients.table_calls;
+                self.callers.group_clients.table_calls += 1;
+                self.callers.group_clients.of_table.insert(token, machine);
+                process.queues.inbox.proposals.push(Proposal { token, command, deadline_ns });
             }
         }
         self.machines[machine].process = Some(process);
@@ -191,7 +191,7 @@ impl World {
     pub(super) fn end_table_call(&mut self, completion: &Completion) -> bool {
         match completion {
             Completion::Ended(token, CallEnd::Answered { .. }) | Completion::Ended(token, CallEnd::Failed(_)) => {
-                self.group_clients.of_table.remove(token).is_some()
+                self.callers.group_clients.of_table.remove(token).is_some()
             }
             _ => false,
         }
@@ -247,7 +247,7 @@ impl World {
     }
 
     fn end_group_call(&mut self, token: Token, how: Ended) {
-        if let Some(machine) = self.group_clients.open.remove(&token) {
+        if let Some(machine) = self.callers.group_clients.open.remove(&token) {
             self.trace.note(self.now, &[52, token], || format!("the proposal of {token} ends: {how:?}"));
             self.report(machine, &MachineEvent::GroupCallEnded { number: token, how });
         }
@@ -255,7 +255,7 @@ impl World {
 
     /// A process has ended, and its pending calls with it.
     pub(super) fn lose_group_calls(&mut self, machine: MachineId) {
-        self.group_clients.open.retain(|_, at| *at != machine);
-        self.group_clients.of_table.retain(|_, at| *at != machine);
+        self.callers.group_clients.open.retain(|_, at| *at != machine);
+        self.callers.group_clients.of_table.retain(|_, at| *at != machine);
     }
 }

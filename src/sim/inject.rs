@@ -24,14 +24,16 @@ impl World {
         self.trace.note(self.now, &[12, number as u64], || format!("FAULT {fault:?}"));
         match fault {
             Fault::Crash { target, kind, after, down } => {
-                self.with_process(target, |process| (process.crash, process.down) = (Some((after, kind)), down));
+                self.with_process(target, |process| {
+                    (process.fate.crash, process.fate.down) = (Some((after, kind)), down)
+                });
             }
             Fault::Burst { target, calls } => self.burst(target, calls),
             Fault::Transfer { target, to, timeout } => self.call_for_leader(target, to, timeout),
             Fault::Close { target, drain, down } => {
                 let machine = self.with_process(target, |process| {
-                    process.inbox.requests.push(Request::Close { drain: Duration::from_nanos(drain) });
-                    process.down = down;
+                    process.queues.inbox.requests.push(Request::Close { drain: Duration::from_nanos(drain) });
+                    process.fate.down = down;
                 });
                 self.wake_soon(machine);
             }
@@ -86,7 +88,7 @@ impl World {
                 self.machines[machine].faults.slow_disk = Some((fsync, self.now + lasts));
             }
             Fault::FailDisk { target, down } => {
-                let machine = self.with_process(target, |process| process.down = down);
+                let machine = self.with_process(target, |process| process.fate.down = down);
                 self.machines[machine].faults.disk_fails = self.machines[machine].process.is_some();
             }
             Fault::Sleep { target, by } => {
@@ -137,7 +139,7 @@ impl World {
             Fault::WrongMembers { target, .. } => {
                 let machine = self.resolve_fixed(target);
                 let at = &self.machines[machine];
-                if at.process.as_ref().is_some_and(|process| process.listed != at.listed) {
+                if at.process.as_ref().is_some_and(|process| process.listed != at.launch.listed) {
                     self.kill(machine, 100 * MS);
                 }
             }
@@ -155,11 +157,11 @@ impl World {
             let at = &mut self.machines[machine];
             (at.faults.paused_until, at.faults.blocked_until, at.faults.slow_disk, at.faults.disk_fails) =
                 (0, 0, None, false);
-            at.members = None;
+            at.launch.wrong_members = None;
             at.round_at = u64::MAX;
             let place = at.process.as_mut().map(|process| {
                 if !process.node.is_closing() {
-                    process.crash = None;
+                    process.fate.crash = None;
                 }
                 process.place
             });
@@ -175,7 +177,7 @@ impl World {
         }
         for machine in 0..self.plan.machines() {
             let at = &self.machines[machine];
-            if at.process.as_ref().is_some_and(|process| process.listed != at.listed) {
+            if at.process.as_ref().is_some_and(|process| process.listed != at.launch.listed) {
                 self.kill(machine, 100 * MS);
             }
         }
@@ -212,7 +214,7 @@ impl World {
 
     pub(super) fn kill(&mut self, machine: MachineId, down: u64) {
         if let Some(mut process) = self.machines[machine].process.take() {
-            process.down = down;
+            process.fate.down = down;
             self.crash(machine, process, Crash::Kill);
         }
     }
@@ -231,13 +233,13 @@ impl World {
         let formed = |machine: &Machine| machine.process.as_ref().is_some_and(|process| process.is_formed());
         // If the members have changed, the cluster is formed.
         let has_changed = self.newest_members().membership.version > BOOTSTRAP.0;
-        self.may_never_form |= !has_changed && !self.machines[..self.plan.nodes].iter().all(formed);
+        self.forming.may_never_form |= !has_changed && !self.machines[..self.plan.nodes].iter().all(formed);
         self.kill(machine, down);
         self.machines[machine].has_old_disk = image.boot > 0;
-        self.machines[machine].put_back(image);
+        self.machines[machine].storage.put_back(image);
         self.machines[machine].is_written_off = true;
         // The machine's next data directory gets an identity of its own.
-        if let Some(joins) = &mut self.machines[machine].joins {
+        if let Some(joins) = &mut self.machines[machine].launch.joins {
             joins.identity = None;
         }
     }
@@ -254,12 +256,12 @@ impl World {
         let at = &self.machines[machine];
         let snapshots = process.node.replica.engine.snapshots_in_use();
         let image = Image {
-            disk: at.disk.copy(),
+            disk: at.storage.disk.copy(),
             boot: process.node.members.borrow().record.boot,
-            snapshots: snapshots.iter().filter_map(|name| at.snapshots.open(name).ok()).collect(),
-            kept: at.kept.clone(),
+            snapshots: snapshots.iter().filter_map(|name| at.storage.snapshots.open(name).ok()).collect(),
+            kept: at.storage.kept.clone(),
         };
-        self.machines[machine].copies.insert(copied, image);
+        self.machines[machine].storage.copies.insert(copied, image);
     }
 
     /// The machine of a fault with two steps, the copy of a disk and its later use. Both must hit the same one.
@@ -295,7 +297,7 @@ impl World {
     /// The machine of this fault, and the earlier copy of its disk, if a node may run from that copy now.
     fn take_copy(&mut self, target: Target, copied: u64) -> Option<(MachineId, Image)> {
         let machine = self.resolve_fixed(target);
-        let image = self.machines[machine].copies.remove(&copied)?;
+        let image = self.machines[machine].storage.copies.remove(&copied)?;
         (self.is_known_to_be_old(machine, image.boot) && self.may_run_copy(machine)).then_some((machine, image))
     }
 
@@ -310,8 +312,8 @@ impl World {
         let Some((machine, image)) = self.take_copy(target, copied) else { return };
         let clock = Clock::new(&mut self.rng);
         let mut clone = Machine::new(self.machines[machine].node as NodeId, clock, Disk::new(false));
-        clone.put_back(image);
-        clone.listed.clone_from(&self.machines[machine].listed);
+        clone.storage.put_back(image);
+        clone.launch.listed.clone_from(&self.machines[machine].launch.listed);
         (clone.is_written_off, clone.has_old_disk) = (true, true);
         self.machines.push(clone);
         let clone = self.machines.len() - 1;
@@ -335,7 +337,7 @@ impl World {
         }
         let Some(process) = self.machines[to].process.as_mut() else { return };
         // Without a route, `from` has not completed its handshake with the receiver.
-        if process.peers.get(&sender).is_none_or(|peer| peer.route().is_none()) {
+        if process.network.peers.get(&sender).is_none_or(|peer| peer.route().is_none()) {
             return;
         }
         let status = process.node.replica.engine.status();
@@ -362,7 +364,7 @@ impl World {
                 message.reject_hint = self.rng.u64(0..=message.index);
                 message.reject = true;
                 // raft-rs accepts a rejection only while it probes a follower, which it does on a new connection.
-                process.occurred.push(rerouted(sender));
+                process.network.occurred.push(rerouted(sender));
                 MessageType::MsgAppendResponse
             }
             Lie::Empty if self.rng.bool() => {
@@ -375,7 +377,7 @@ impl World {
         // Only a leader sends the other messages, and raft-rs panics if a leader receives them in its own term.
         let leads = status.leader == Some(process.id);
         if leads == matches!(lie, Lie::UnknownEntries | Lie::StaleReject | Lie::Empty) {
-            process.occurred.push(arrived(sender, Packet::Raft(process.node.replica.group, Box::new(message))));
+            process.network.occurred.push(arrived(sender, Packet::Raft(process.node.replica.group, Box::new(message))));
             self.wake_soon(to);
         }
     }
@@ -390,11 +392,11 @@ impl World {
         let old = self.applied.iter().filter(|(origin, index, _)| *origin == sender && *index <= reached);
         let old = old.map(|(_, _, command)| command.clone()).collect::<Vec<_>>();
         let Some(process) = self.machines[to].process.as_mut() else { return };
-        if old.is_empty() || process.peers.get(&sender).is_none_or(|peer| peer.route().is_none()) {
+        if old.is_empty() || process.network.peers.get(&sender).is_none_or(|peer| peer.route().is_none()) {
             return;
         }
         let command = old[self.rng.usize(0..old.len())].clone();
-        process.occurred.push(arrived(sender, Packet::Forward(process.node.replica.group, command)));
+        process.network.occurred.push(arrived(sender, Packet::Forward(process.node.replica.group, command)));
         self.wake_soon(to);
     }
 
@@ -412,7 +414,7 @@ impl World {
             // This node joined later, and has a list of its own.
             return;
         }
-        let mut members = self.machines[machine].listed.clone();
+        let mut members = self.machines[machine].launch.listed.clone();
         // Each node leaves out another member: two nodes with the same wrong list could correctly form a cluster of
         // their own.
         let other = me % self.plan.nodes as NodeId + 1;
@@ -421,7 +423,7 @@ impl World {
             false => drop(members.insert(other, "elsewhere:7400".into())),
         }
         self.kill(machine, MS);
-        self.machines[machine].members = Some(members);
+        self.machines[machine].launch.wrong_members = Some(members);
         self.start_at(machine, self.now + MS);
         self.schedule(self.now + down + SECOND, Happening::FaultEnds(number));
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::clock::{Time, MS, SECOND};
 use super::event::{MachineEvent, Stopped};
 use super::groups::OwnGroups;
-use super::machine::{Application, Persister, Process, Seen};
+use super::machine::{Application, ApplicationQueues, Fate, Persister, Process, ProcessNetwork, Seen};
 use super::network::{MachineId, PeerConnections, Place};
 use super::plan::{Crash, HEALED};
 use super::state::ApplicationState;
@@ -38,12 +38,12 @@ impl World {
         self.figures.starts += 1;
         let place = Place { machine, incarnation: at.incarnation };
         // The list matters only until the cluster is formed. After that, the log contains the members.
-        let wrong = at.members.take();
+        let wrong = at.launch.wrong_members.take();
         let is_wrong = wrong.is_some();
         match self.resume(place, wrong) {
             Ok(mut process) => {
-                for peer in process.addresses.keys().copied().collect::<Vec<_>>() {
-                    process.peers.entry(peer).or_default().dialling = true;
+                for peer in process.network.addresses.keys().copied().collect::<Vec<_>>() {
+                    process.network.peers.entry(peer).or_default().dialling = true;
                     let at = self.now + self.rng.u64(0..10 * MS);
                     self.schedule(at, Happening::Dial(place, peer));
                 }
@@ -68,14 +68,14 @@ impl World {
 
     fn resume(&mut self, place: Place, wrong: Option<BTreeMap<u64, String>>) -> Result<Box<Process>, String> {
         let (machine, id) = (place.machine, self.machines[place.machine].node);
-        let kept = self.machines[machine].kept.clone();
-        let listed = wrong.unwrap_or_else(|| self.machines[machine].listed.clone());
-        let mut opened = self.machines[machine].disk.open().map_err(|error| error.to_string())?;
-        opened.snapshots = self.machines[machine].snapshots.clone();
+        let kept = self.machines[machine].storage.kept.clone();
+        let listed = wrong.unwrap_or_else(|| self.machines[machine].launch.listed.clone());
+        let mut opened = self.machines[machine].storage.disk.open().map_err(|error| error.to_string())?;
+        opened.snapshots = self.machines[machine].storage.snapshots.clone();
         let mut drawn = StartNonces { identity: self.rng.u128(..), nonce: self.rng.u64(..), seed: self.rng.u64(..) };
         // An existing data directory keeps its identity.
         let is_new = !opened.node_records.contains_key(identity::KEY);
-        let joins = self.machines[machine].joins.clone();
+        let joins = self.machines[machine].launch.joins.clone();
         let joins = joins.map(|Joins { name, identity }| Joins { name, identity: identity.filter(|_| is_new) });
         drawn.identity = joins.as_ref().and_then(|joins| joins.identity).unwrap_or(drawn.identity);
         let name = joins.as_ref().map(|joins| joins.name.clone());
@@ -125,7 +125,13 @@ impl World {
             id,
             name,
             node,
-            gate,
+            network: ProcessNetwork {
+                gate,
+                addresses,
+                peers: BTreeMap::new(),
+                occurred: Vec::new(),
+                outbox: Vec::new(),
+            },
             persister: Persister {
                 writer,
                 tasks: Vec::new(),
@@ -133,18 +139,15 @@ impl World {
                 writing: None,
                 answer: Persisted::default(),
             },
-            peers: BTreeMap::new(),
             listed,
-            addresses,
-            occurred: Vec::new(),
-            inbox: Default::default(),
-            outbox: Vec::new(),
-            completions: Vec::new(),
-            results,
+            queues: ApplicationQueues {
+                inbox: Default::default(),
+                completions: Vec::new(),
+                captured: Vec::new(),
+                results,
+            },
             seen: Seen::default(),
-            crash: None,
-            down: SECOND,
-            captured: Vec::new(),
+            fate: Fate { crash: None, down: SECOND },
             application,
             groups: OwnGroups::default(),
             rounds: 0,
@@ -196,7 +199,7 @@ impl World {
     fn crash_disk(&mut self, machine: MachineId, process: &mut Process, power_fails: bool) {
         let persister = &mut process.persister;
         let writing = persister.writing.take().map(|gathered| gathered.batch);
-        self.machines[machine].disk.crash(persister.writer.as_mut(), writing, power_fails, &mut self.rng);
+        self.machines[machine].storage.disk.crash(persister.writer.as_mut(), writing, power_fails, &mut self.rng);
     }
 
     /// A node stops because its engine or its disk has failed.
@@ -246,7 +249,7 @@ impl World {
         self.finish_write(machine, &mut process);
         process.persister.queue.append(&mut process.persister.tasks);
         let rest = gather(std::mem::take(&mut process.persister.queue));
-        let disk = &self.machines[machine].disk;
+        let disk = &self.machines[machine].storage.disk;
         disk.begin(&rest.batch);
         if process.persister.answer.failure.is_none() && !self.machines[machine].faults.disk_fails {
             // If this write fails, the next start notices.
@@ -258,7 +261,7 @@ impl World {
     /// A process has ended. It starts again after a while.
     fn leave(&mut self, machine: MachineId, process: Box<Process>, silently: bool, why: &Stopped) {
         self.drop_connections(&process, silently);
-        let down = process.down;
+        let down = process.fate.down;
         drop(process);
         self.ended(machine, why);
         self.start_again(machine, down);
@@ -267,7 +270,7 @@ impl World {
     /// Carries out the last outputs of a node, and lets its application handle them. A scheduled crash no longer
     /// applies.
     fn carry_out_last(&mut self, machine: MachineId, process: &mut Process) {
-        process.crash = None;
+        process.fate.crash = None;
         // Only a scheduled crash could stop it.
         let _ = self.carry_out(machine, process);
         self.complete(process);
@@ -286,7 +289,7 @@ impl World {
 
     /// The operating system closes the connections of a process that has ended. A machine without power sends nothing.
     fn drop_connections(&mut self, process: &Process, silently: bool) {
-        let ids = process.peers.values().flat_map(PeerConnections::connections).collect::<Vec<_>>();
+        let ids = process.network.peers.values().flat_map(PeerConnections::connections).collect::<Vec<_>>();
         for id in ids {
             let Some(connection) = self.wires.connections.get_mut(&id) else { continue };
             let end = connection.end_of(process.place);

@@ -59,6 +59,22 @@ struct Claim {
     held: Option<Held>,
 }
 
+/// What all applications that use locks share.
+pub struct LockCalls {
+    /// Their random generator.
+    pub rng: fastrand::Rng,
+    /// How many numbers their calls and unused names have taken.
+    pub count: u64,
+}
+
+impl LockCalls {
+    /// A number that no call and no name has yet.
+    pub fn next_number(&mut self) -> u64 {
+        self.count += 1;
+        self.count
+    }
+}
+
 struct Held {
     token: u64,
     /// When the work under the lock ends.
@@ -87,23 +103,25 @@ impl World {
             }
             let may_begin =
                 !process.node.is_closing() && world.now < HEALED + LAST_CLAIM && world.plan.gap(world.now).is_none();
-            if may_begin && process.application.locks.claims.len() < CLAIMS_MAX && world.lock_rng.u32(0..4) == 0 {
+            if may_begin
+                && process.application.locks.claims.len() < CLAIMS_MAX
+                && world.callers.locks.rng.u32(0..4) == 0
+            {
                 world.request_lock(place.machine, process, now_ns, ttl);
             }
         });
         if runs.is_some() {
             self.wake_soon(place.machine);
-            let pause = self.lock_rng.u64(20..200) * MS;
+            let pause = self.callers.locks.rng.u64(20..200) * MS;
             self.schedule(self.now + pause, Happening::Locks(place));
         }
     }
 
     fn request_lock(&mut self, machine: MachineId, process: &mut Process, now_ns: u64, ttl_ns: u64) {
         let locks = &mut process.application.locks;
-        let mut name = self.lock_rng.u64(0..NAMES);
-        if self.plan.loses_answers && self.lock_rng.bool() {
-            self.lock_calls += 1;
-            name = UNUSED + self.lock_calls;
+        let mut name = self.callers.locks.rng.u64(0..NAMES);
+        if self.plan.loses_answers && self.callers.locks.rng.bool() {
+            name = UNUSED + self.callers.locks.next_number();
         }
         if locks.claims.values().any(|claim| claim.name == name) {
             return;
@@ -141,12 +159,11 @@ impl World {
         let token = self.next_lock_call();
         process.application.locks.asked.insert(token, asked);
         let command = Command::of(CommandKind::Coordination, &action.encode());
-        process.inbox.proposals.push(Proposal { token, command, deadline_ns: None });
+        process.queues.inbox.proposals.push(Proposal { token, command, deadline_ns: None });
     }
 
     fn next_lock_call(&mut self) -> Token {
-        self.lock_calls += 1;
-        FIRST + self.lock_calls
+        FIRST + self.callers.locks.next_number()
     }
 
     /// A call about locks was answered.
@@ -193,7 +210,7 @@ impl World {
         match answer {
             ClaimAnswer::Holds(token) => {
                 let longest = if self.now < HEALED { 3 * SECOND } else { 50 * MS };
-                let until = self.now + self.lock_rng.u64(0..longest);
+                let until = self.now + self.callers.locks.rng.u64(0..longest);
                 wanted.held = Some(Held { token: *token, until });
                 self.note_lock(machine, name, || format!("holds claim {claim} with token {token}"));
                 let now_ns = self.machines[machine].clock.now(self.now).boottime_ns;
@@ -213,7 +230,7 @@ impl World {
                 }
                 let token = self.next_lock_call();
                 process.application.locks.asked.insert(token, Asked::Watch { claim });
-                process.inbox.requests.push(Request::WatchClaim { token, claim, until: Until::Holds });
+                process.queues.inbox.requests.push(Request::WatchClaim { token, claim, until: Until::Holds });
             }
             _ => {
                 process.application.locks.claims.remove(&claim);

@@ -28,12 +28,7 @@ pub struct Machine {
     /// The node that runs here. If the disk is a clone, this is the node of another machine.
     pub node: NodeId,
     pub clock: Clock,
-    pub disk: Disk,
-    pub snapshots: Arc<dyn SnapshotStore>,
-    /// What a durable state machine has saved (rule D2).
-    pub kept: Option<Kept>,
-    /// Earlier copies of what it stores, by the time at which they were made.
-    pub copies: BTreeMap<Time, Image>,
+    pub storage: MachineStorage,
     /// The process that runs on it.
     pub process: Option<Box<Process>>,
     /// How many processes have started on it.
@@ -41,14 +36,7 @@ pub struct Machine {
     /// When the next process starts.
     pub starts_at: Option<Time>,
     pub faults: MachineFaults,
-    /// The list of members with which its node is started.
-    pub listed: BTreeMap<NodeId, String>,
-    /// A wrong list of members, for the next start only.
-    pub members: Option<BTreeMap<NodeId, String>>,
-    /// If its node joins by name: that name, and the identity of the new data directory.
-    pub joins: Option<Joins>,
-    /// Its port, which changes when the node moves to another address.
-    pub port: u16,
+    pub launch: Launch,
     /// Whether a node is to run on it.
     pub runs: bool,
     /// Whether its node will take no part again: the disk was wiped, rolled back, or is a clone.
@@ -59,24 +47,52 @@ pub struct Machine {
     pub round_at: Time,
 }
 
+/// What a machine stores.
+pub struct MachineStorage {
+    pub disk: Disk,
+    pub snapshots: Arc<dyn SnapshotStore>,
+    /// What a durable state machine has saved (rule D2).
+    pub kept: Option<Kept>,
+    /// Earlier copies of what it stores, by the time at which they were made.
+    pub copies: BTreeMap<Time, Image>,
+}
+
+impl MachineStorage {
+    /// Replaces everything that the machine stores.
+    pub fn put_back(&mut self, image: Image) {
+        self.disk.replace(image.disk);
+        self.snapshots = memory::open().snapshots;
+        for file in image.snapshots {
+            copy(file.as_ref(), self.snapshots.as_ref());
+        }
+        self.kept = image.kept;
+    }
+}
+
+/// The arguments with which a machine's node is started.
+pub struct Launch {
+    /// The list of members.
+    pub listed: BTreeMap<NodeId, String>,
+    /// A wrong list of members, for the next start only.
+    pub wrong_members: Option<BTreeMap<NodeId, String>>,
+    /// If the node joins by name: that name, and the identity of the new data directory.
+    pub joins: Option<Joins>,
+    /// Its port, which changes when the node moves to another address.
+    pub port: u16,
+}
+
 impl Machine {
     /// A machine with an empty disk.
     pub fn new(node: NodeId, clock: Clock, disk: Disk) -> Self {
         Self {
             node,
             clock,
-            disk,
-            snapshots: memory::open().snapshots,
-            kept: None,
-            copies: BTreeMap::new(),
+            storage: MachineStorage { disk, snapshots: memory::open().snapshots, kept: None, copies: BTreeMap::new() },
             process: None,
             incarnation: 0,
             starts_at: None,
             faults: MachineFaults::default(),
-            listed: BTreeMap::new(),
-            members: None,
-            joins: None,
-            port: PORT,
+            launch: Launch { listed: BTreeMap::new(), wrong_members: None, joins: None, port: PORT },
             runs: true,
             is_written_off: false,
             has_old_disk: false,
@@ -87,16 +103,6 @@ impl Machine {
     /// The application's event loop stands still until then.
     pub fn held_until(&self) -> Time {
         self.faults.paused_until.max(self.faults.blocked_until)
-    }
-
-    /// Replaces everything that the machine stores.
-    pub fn put_back(&mut self, image: Image) {
-        self.disk.replace(image.disk);
-        self.snapshots = memory::open().snapshots;
-        for file in image.snapshots {
-            copy(file.as_ref(), self.snapshots.as_ref());
-        }
-        self.kept = image.kept;
     }
 }
 
@@ -203,37 +209,52 @@ pub struct Process {
     pub name: Option<String>,
     /// The node, which is under test.
     pub node: Node,
-    /// The check of connecting peers, which is under test as well.
-    pub gate: Gate,
+    pub network: ProcessNetwork,
     pub persister: Persister,
     /// The list of members that it was started with.
     pub listed: BTreeMap<NodeId, String>,
+    pub queues: ApplicationQueues,
+    /// What the checkers saw of its engine last.
+    pub seen: Seen,
+    pub fate: Fate,
+    pub application: Application,
+    /// The applications of all other groups.
+    pub groups: OwnGroups,
+    pub rounds: u64,
+}
+
+/// A process's end of the network.
+pub struct ProcessNetwork {
+    /// The check of connecting peers, which is under test as well.
+    pub gate: Gate,
     /// The peers that it dials, and their addresses.
     pub addresses: BTreeMap<NodeId, Addresses>,
     /// Its connections, by peer.
     pub peers: BTreeMap<NodeId, PeerConnections>,
     /// What has arrived from the network since the last round.
     pub occurred: Vec<NetworkEvent>,
-    /// What the application has asked for since the last round.
-    pub inbox: InboxBatch,
     /// Packets that are sent at the end of the round.
     pub outbox: Vec<(NodeId, Packet)>,
+}
+
+/// What passes between a node and its application.
+pub struct ApplicationQueues {
+    /// What the application has asked for since the last round.
+    pub inbox: InboxBatch,
     /// Completions for the application, which gets them at the end of the round.
     pub completions: Vec<ToApplication>,
-    /// Its own snapshots that are complete or have failed.
+    /// The application's snapshots that are complete or have failed.
     pub captured: Vec<(GroupId, u64, Result<SnapshotName, String>)>,
     /// The results of clients' commands.
     pub results: Arc<Results>,
-    /// What the checkers saw of its engine last.
-    pub seen: Seen,
+}
+
+/// How a process is going to end.
+pub struct Fate {
     /// The scheduled crash, and how many steps come before it.
     pub crash: Option<(u32, Crash)>,
-    /// How long it stays down after its end.
+    /// How long the process stays down after its end.
     pub down: Time,
-    pub application: Application,
-    /// The applications of all other groups.
-    pub groups: OwnGroups,
-    pub rounds: u64,
 }
 
 /// The state of an engine that the checkers saw last.
@@ -286,7 +307,7 @@ impl Routes for Known<'_> {
 impl Process {
     /// Its connections and addresses.
     pub fn known(&self) -> Known<'_> {
-        Known { peers: &self.peers, addresses: &self.addresses }
+        Known { peers: &self.network.peers, addresses: &self.network.addresses }
     }
 
     /// Whether its node is part of a cluster.
@@ -296,20 +317,22 @@ impl Process {
 
     /// The node, and the connections and addresses that it needs.
     pub fn parts(&mut self) -> (&mut Node, Known<'_>) {
-        (&mut self.node, Known { peers: &self.peers, addresses: &self.addresses })
+        (&mut self.node, Known { peers: &self.network.peers, addresses: &self.network.addresses })
     }
 
     /// The results of clients' commands in a group. There are none if the group has no application here.
     pub fn results_of(&self, group: GroupId) -> Option<&Arc<Results>> {
         match group {
-            FIRST_GROUP => Some(&self.results),
+            FIRST_GROUP => Some(&self.queues.results),
             group => self.groups.applications.get(&group).map(|application| &application.results),
         }
     }
 
     /// Whether the application has asked for something, or has reached an index for which a caller waits.
     pub fn awaits_application(&self) -> bool {
-        let asks = !self.inbox.proposals.is_empty() || !self.inbox.requests.is_empty() || !self.groups.inbox.is_empty();
+        let asks = !self.queues.inbox.proposals.is_empty()
+            || !self.queues.inbox.requests.is_empty()
+            || !self.groups.inbox.is_empty();
         asks || !self.groups.answers.is_empty()
             || self.node.awaited_of_application(FIRST_GROUP) <= self.application.applied
     }

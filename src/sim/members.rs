@@ -17,13 +17,13 @@ use crate::transport::Source;
 impl World {
     /// The current address of a machine.
     pub(super) fn address(&self, machine: MachineId) -> String {
-        address(machine, self.machines[machine].port)
+        address(machine, self.machines[machine].launch.port)
     }
 
     /// Adds an address at which `peer` is dialled (`transport::Network::learn_address`).
     pub(super) fn learn_address(&mut self, process: &mut Process, peer: NodeId, source: Source, address: &str) {
-        process.addresses.entry(peer).or_default().learn(source, address);
-        let entry = process.peers.entry(peer).or_default();
+        process.network.addresses.entry(peer).or_default().learn(source, address);
+        let entry = process.network.peers.entry(peer).or_default();
         if entry.dialled.is_none() && !std::mem::replace(&mut entry.dialling, true) {
             self.schedule(self.now, Happening::Dial(process.place, peer));
         }
@@ -31,10 +31,10 @@ impl World {
 
     /// In some runs, processes often crash when a membership change is appended or takes effect.
     pub(super) fn crash_in_change(&mut self, process: &mut Process) {
-        if self.plan.troubled_changes && self.now < HEALED && process.crash.is_none() && self.rng.u32(0..12) == 0 {
+        if self.plan.troubled_changes && self.now < HEALED && process.fate.crash.is_none() && self.rng.u32(0..12) == 0 {
             let kind = if self.rng.bool() { Crash::PowerLoss } else { Crash::Kill };
-            process.crash = Some((self.rng.u32(0..60), kind));
-            process.down = self.rng.u64(50..3000) * MS;
+            process.fate.crash = Some((self.rng.u32(0..60), kind));
+            process.fate.down = self.rng.u64(50..3000) * MS;
         }
     }
 
@@ -142,7 +142,7 @@ impl World {
         let informing = informing.map(|machine| (self.machines[machine].node, self.address(machine)));
         let informing = informing.collect::<Vec<_>>();
         let knows = |process: &Process, (id, address): &(NodeId, String)| {
-            process.addresses.get(id).is_some_and(|addresses| addresses.all().contains(address))
+            process.network.addresses.get(id).is_some_and(|addresses| addresses.all().contains(address))
         };
         let processes = self.machines[..self.plan.machines()].iter().filter_map(|machine| machine.process.as_deref());
         let removed = processes.filter(|process| retired.contains(process.id));

@@ -164,8 +164,8 @@ impl World {
             }
         }
         let members = process.node.replica.engine.membership().members.keys().copied().collect::<Vec<_>>();
-        let token = FIRST + self.operator.calls;
-        self.operator.calls += 1;
+        let token = FIRST + self.callers.operator.calls;
+        self.callers.operator.calls += 1;
         let (deadline_ns, deadline) = self.deadline(machine, timeout);
         let ChangeRequest { mut changes, joins, .. } = request;
         // Most calls leave their number in the metadata of a member, so that the checkers find them in the log.
@@ -175,7 +175,7 @@ impl World {
         self.trace.note(self.now, &[23, token, machine as u64], || {
             format!("the operator on machine {machine}: call {token}, {changes:?}, until {deadline:?}")
         });
-        self.operator.open.insert(token, OperatorCall { machine, again, joins });
+        self.callers.operator.open.insert(token, OperatorCall { machine, again, joins });
         self.report(machine, &MachineEvent::CalledForChange { call: token, deadline, changes: &changes });
         self.ask(machine, Request::Change { token, changes, is_guarded: false, deadline_ns });
     }
@@ -195,7 +195,9 @@ impl World {
 
     /// A call for a membership change ends.
     pub(super) fn end_change(&mut self, token: Token, how: &ChangeEnded) {
-        let Some(OperatorCall { machine: asked, again, joins }) = self.operator.open.remove(&token) else { return };
+        let Some(OperatorCall { machine: asked, again, joins }) = self.callers.operator.open.remove(&token) else {
+            return;
+        };
         self.trace.note(self.now, &[24, token], || format!("call {token} ends: {how:?}"));
         self.figures.changes += u64::from(matches!(how, ChangeEnded::Done { .. }));
         self.report(asked, &MachineEvent::ChangeCallEnded { call: token, how });
@@ -206,9 +208,9 @@ impl World {
             (ChangeEnded::Done { ids, .. }, Some(Newcomer { machine, by })) => {
                 // A data directory is created only once. If it is lost, a second answer does not bring it back.
                 let identity = by.as_ref().and_then(|by| by.identity);
-                let is_made = identity.is_some_and(|identity| self.operator.made.contains(&identity));
+                let is_made = identity.is_some_and(|identity| self.callers.operator.made.contains(&identity));
                 if self.is_free(machine) && !is_made && self.now < HEALED {
-                    self.operator.made.extend(identity);
+                    self.callers.operator.made.extend(identity);
                     self.begin_newcomer(machine, ids[0], by, Some(asked));
                 }
             }
@@ -240,7 +242,8 @@ impl World {
 
     /// A process has ended, and its pending calls with it.
     pub(super) fn lose_changes(&mut self, machine: MachineId) {
-        let lost = self.operator.open.iter().filter(|(_, call)| call.machine == machine).map(|(token, _)| *token);
+        let lost =
+            self.callers.operator.open.iter().filter(|(_, call)| call.machine == machine).map(|(token, _)| *token);
         for token in lost.collect::<Vec<_>>() {
             self.end_change(token, &ChangeEnded::Lost);
         }
@@ -308,7 +311,7 @@ impl World {
             }
             1 => (Change::Update { id, identity: self.rng.u128(1..), address: String::new(), metadata: None }, true),
             _ => {
-                let id = self.operator.new_id();
+                let id = self.callers.operator.new_id();
                 (Change::AddLearner { id, member: Member { identity, ..Default::default() } }, true)
             }
         };
@@ -333,7 +336,7 @@ impl World {
             let changes = vec![Change::AddLearner { id: 0, member }];
             return Some(ChangeRequest { changes, joins: Some(Newcomer { machine, by: None }), is_impossible: false });
         }
-        let id = used.unwrap_or_else(|| self.operator.new_id());
+        let id = used.unwrap_or_else(|| self.callers.operator.new_id());
         self.begin_newcomer(machine, id, None, None);
         // The cluster never admits a node with a used id.
         self.machines[machine].is_written_off = used.is_some();
@@ -381,14 +384,14 @@ impl World {
         }
         listed.insert(id, self.address(machine));
         let at = &mut self.machines[machine];
-        at.put_back(Image::default());
-        at.copies.clear();
-        (at.node, at.listed, at.members) = (id, listed, None);
+        at.storage.put_back(Image::default());
+        at.storage.copies.clear();
+        (at.node, at.launch.listed, at.launch.wrong_members) = (id, listed, None);
         (at.runs, at.is_written_off, at.has_old_disk, at.faults.disk_fails) = (true, false, false, false);
         self.checkers.joins(machine);
         self.figures.joined += 1;
         self.figures.named += u64::from(by.is_some());
-        self.machines[machine].joins = by;
+        self.machines[machine].launch.joins = by;
         let begins = self.now + self.rng.u64(0..2000) * MS;
         self.start_at(machine, begins);
     }
@@ -410,13 +413,13 @@ impl World {
     /// Restarts a node at another address. This happens once in a run: two nodes that moved at the same time would not
     /// find each other until one of them is started with a new list.
     pub(super) fn move_node(&mut self, machine: MachineId, down: Time) {
-        if self.operator.has_moved || self.caller(machine).is_none() {
+        if self.callers.operator.has_moved || self.caller(machine).is_none() {
             return;
         }
-        self.operator.has_moved = true;
-        self.machines[machine].port += 1;
+        self.callers.operator.has_moved = true;
+        self.machines[machine].launch.port += 1;
         let (node, address) = (self.machines[machine].node, self.address(machine));
-        self.machines[machine].listed.insert(node, address);
+        self.machines[machine].launch.listed.insert(node, address);
         self.kill(machine, down);
     }
 
@@ -424,7 +427,7 @@ impl World {
     /// those that a node has stored are out of date.
     pub(super) fn move_all(&mut self, down: Time) {
         let machines = 0..self.plan.machines();
-        machines.clone().for_each(|machine| self.machines[machine].port += 1);
+        machines.clone().for_each(|machine| self.machines[machine].launch.port += 1);
         // If two machines have the same id, the address of the one that has not lost its disk counts.
         let (lost, kept) = machines.clone().partition::<Vec<_>, _>(|machine| self.machines[*machine].is_written_off);
         let places = lost.into_iter().chain(kept).map(|machine| (self.machines[machine].node, self.address(machine)));
@@ -434,10 +437,10 @@ impl World {
             let at = &self.machines[machine];
             // Until the cluster is formed, its members are those on the list.
             let is_formed = at.process.as_ref().is_some_and(|process| process.is_formed());
-            let listed = at.listed.keys().chain(members.keys().filter(|_| is_formed)).copied();
-            let reached = |id| Some((id, places.get(&id).or_else(|| at.listed.get(&id))?.clone()));
+            let listed = at.launch.listed.keys().chain(members.keys().filter(|_| is_formed)).copied();
+            let reached = |id| Some((id, places.get(&id).or_else(|| at.launch.listed.get(&id))?.clone()));
             let listed = listed.filter_map(reached).collect();
-            self.machines[machine].listed = listed;
+            self.machines[machine].launch.listed = listed;
             self.kill(machine, down);
         }
     }

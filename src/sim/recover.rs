@@ -8,7 +8,7 @@ use raft::eraftpb::Entry;
 
 use super::checkers::Recovered;
 use super::clock::{Time, MS, SECOND};
-use super::machine::{Image, Machine};
+use super::machine::{Image, MachineStorage};
 use super::members::has_quorum;
 use super::network::MachineId;
 use super::plan::{Crash, HEALED};
@@ -41,7 +41,7 @@ impl World {
             self.trace.note(self.now, &[25, lost as u64], || format!("machine {lost} is lost for good"));
             self.kill(lost, SECOND);
             let at = &mut self.machines[lost];
-            at.put_back(Image::default());
+            at.storage.put_back(Image::default());
             (at.runs, at.is_written_off, at.starts_at) = (false, true, None);
         }
         self.schedule(self.now + LEADER_TIMEOUT, Happening::Recover(survivor));
@@ -119,7 +119,7 @@ impl World {
     }
 
     fn open_stopped(&mut self, machine: MachineId) -> Opened {
-        let Machine { disk, snapshots, .. } = &mut self.machines[machine];
+        let MachineStorage { disk, snapshots, .. } = &mut self.machines[machine].storage;
         let mut opened = disk.open().expect("no node has it open, and it was not damaged");
         opened.snapshots = snapshots.clone();
         opened
@@ -147,7 +147,7 @@ impl World {
                 0 => {}
                 1 => {
                     let power_fails = self.rng.bool();
-                    let disk = &mut self.machines[machine].disk;
+                    let disk = &mut self.machines[machine].storage.disk;
                     disk.begin(&batch);
                     disk.crash(opened.writer.as_mut(), Some(batch), power_fails, &mut self.rng);
                 }

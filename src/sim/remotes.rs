@@ -149,8 +149,8 @@ impl Wants {
 
 impl World {
     pub(super) fn begin_remotes(&mut self) {
-        for remote in 0..self.remotes.all.len() {
-            let at = self.remotes.rng.u64(0..5 * SECOND);
+        for remote in 0..self.callers.remotes.all.len() {
+            let at = self.callers.remotes.rng.u64(0..5 * SECOND);
             self.schedule(at, Happening::Remote(remote));
         }
     }
@@ -160,9 +160,9 @@ impl World {
         let now = self.now;
         self.give_up(remote, |call| call.deadline.is_some_and(|deadline| deadline <= now));
         self.maintain_host(remote);
-        let Remote { calls, uses_group, .. } = &self.remotes.all[remote];
+        let Remote { calls, uses_group, .. } = &self.callers.remotes.all[remote];
         let (is_idle, uses_group) = (calls.len() < CALLS_MAX, *uses_group);
-        if self.now < LAST_CALLS && is_idle && self.remotes.rng.bool() {
+        if self.now < LAST_CALLS && is_idle && self.callers.remotes.rng.bool() {
             match uses_group {
                 true => self.call_group_remotely(remote),
                 false => self.call_remotely(remote),
@@ -171,21 +171,21 @@ impl World {
         if self.plan.remotes_lock() && !uses_group {
             self.maintain_remote_lock(remote);
         }
-        let client = &self.remotes.all[remote];
+        let client = &self.callers.remotes.all[remote];
         if self.now >= LAST_CALLS && client.calls.is_empty() && client.lock.is_none() {
             // Some clients do not close their sessions, which then expire.
-            if self.remotes.rng.bool() || self.now > LAST_CALLS + SECOND {
+            if self.callers.remotes.rng.bool() || self.now > LAST_CALLS + SECOND {
                 self.send_to_host(remote, Requests::of(&[ClientRequest::Close]));
             }
             return self.leave_host(remote);
         }
-        let pause = self.remotes.rng.u64(MS..=2 * self.plan.think);
+        let pause = self.callers.remotes.rng.u64(MS..=2 * self.plan.think);
         self.schedule(self.now + pause, Happening::Remote(remote));
     }
 
     fn call_remotely(&mut self, remote: usize) {
-        let (call, operation) = self.workload.begin(self.now);
-        let rng = &mut self.remotes.rng;
+        let (call, operation) = self.callers.workload.begin(self.now);
+        let rng = &mut self.callers.remotes.rng;
         let payload = encode(call, operation, rng.usize(0..=self.plan.padding));
         let deadline = (rng.u32(0..3) > 0).then(|| self.now + rng.u64(200..8000) * MS);
         (self.figures.calls, self.figures.remote_calls) = (self.figures.calls + 1, self.figures.remote_calls + 1);
@@ -197,7 +197,7 @@ impl World {
     }
 
     pub(super) fn begin_remote_call(&mut self, remote: usize, wants: Wants, payload: Vec<u8>, deadline: Option<Time>) {
-        let client = &mut self.remotes.all[remote];
+        let client = &mut self.callers.remotes.all[remote];
         client.last_number += 1;
         let number = client.last_number;
         client.calls.insert(number, RemoteCall { wants, payload, deadline, attempts: 0, sent_at: self.now });
@@ -207,7 +207,7 @@ impl World {
     }
 
     fn send_call(&mut self, remote: usize, number: u64) {
-        let client = &mut self.remotes.all[remote];
+        let client = &mut self.callers.remotes.all[remote];
         let floor = client.floor();
         let Some(call) = client.calls.get_mut(&number) else { return };
         (call.attempts, call.sent_at) = (call.attempts + 1, self.now);
@@ -229,7 +229,7 @@ impl World {
 
     /// Ends these calls without an answer. A previous host may still propose their commands.
     pub(super) fn give_up(&mut self, remote: usize, ends: impl Fn(&RemoteCall) -> bool) {
-        let calls = self.remotes.all[remote].calls.iter().filter(|(_, call)| ends(call));
+        let calls = self.callers.remotes.all[remote].calls.iter().filter(|(_, call)| ends(call));
         for (number, attempts) in calls.map(|(number, call)| (*number, call.attempts)).collect::<Vec<_>>() {
             let how = if attempts == 0 { Ended::NotCommitted } else { Ended::Unknown };
             self.end_remote_call(remote, REMOTES + remote, number, how);
@@ -238,7 +238,7 @@ impl World {
 
     /// Ends a call. `machine` is the host's if the host has answered, otherwise the client's own.
     pub(super) fn end_remote_call(&mut self, remote: usize, machine: MachineId, number: u64, how: Ended) {
-        let Some(RemoteCall { wants, .. }) = self.remotes.all[remote].calls.remove(&number) else { return };
+        let Some(RemoteCall { wants, .. }) = self.callers.remotes.all[remote].calls.remove(&number) else { return };
         if let Wants::Number { number } = wants {
             self.trace
                 .note(self.now, &[37, number], || format!("remote {remote}: the proposal of {number} ends: {how:?}"));
@@ -255,7 +255,7 @@ impl World {
     // Hosts
 
     fn maintain_host(&mut self, remote: usize) {
-        let client = &self.remotes.all[remote];
+        let client = &self.callers.remotes.all[remote];
         let waits_since = client.waits_since();
         let Some(host) = &client.host else {
             if self.now >= client.away_until {
@@ -267,7 +267,7 @@ impl World {
         let is_there = process.is_some_and(|process| process.place == host.place && !process.node.is_closing());
         let is_timed_out = waits_since.is_some_and(|since| self.now > since + host.answer_timeout);
         let churns = self.now < HEALED + CHURN;
-        let rng = &mut self.remotes.rng;
+        let rng = &mut self.callers.remotes.rng;
         let is_silent = churns && rng.u32(0..80) == 0;
         let goes_one_in = if self.plan.loses_answers { 5 } else { 40 };
         let goes = is_silent || churns && rng.u32(0..goes_one_in) == 0;
@@ -276,7 +276,7 @@ impl World {
         }
         let ttl = self.plan.session_ttl;
         let away = if is_silent { rng.u64(ttl / 2..3 * ttl) } else { rng.u64(0..100 * MS) };
-        self.remotes.all[remote].away_until = self.now + away;
+        self.callers.remotes.all[remote].away_until = self.now + away;
         self.leave_host(remote);
     }
 
@@ -291,12 +291,12 @@ impl World {
         if hosts.is_empty() {
             return;
         }
-        let machine = match self.remotes.all[remote].uses_group {
+        let machine = match self.callers.remotes.all[remote].uses_group {
             true => self.host_with_group(remote, &hosts),
-            false => Some(hosts[self.remotes.rng.usize(0..hosts.len())]),
+            false => Some(hosts[self.callers.remotes.rng.usize(0..hosts.len())]),
         };
         let Some(machine) = machine else { return };
-        let Remotes { rng, connections, .. } = &mut self.remotes;
+        let Remotes { rng, connections, .. } = &mut self.callers.remotes;
         let Some(place) = self.machines[machine].process.as_ref().map(|process| process.place) else { return };
         *connections += 1;
         let is_slow = rng.u32(0..4) == 0 && self.now < HEALED;
@@ -312,13 +312,13 @@ impl World {
         self.trace.note(self.now, &[32, remote as u64, machine as u64], || {
             format!("remote {remote}: its host is machine {machine}")
         });
-        self.remotes.all[remote].host = Some(host);
+        self.callers.remotes.all[remote].host = Some(host);
         self.open_session(remote);
     }
 
     /// Asks the host to continue with the client's session, or to open one.
     fn open_session(&mut self, remote: usize) {
-        let Remote { session, group, .. } = self.remotes.all[remote];
+        let Remote { session, group, .. } = self.callers.remotes.all[remote];
         let ttl_ns = self.plan.session_ttl;
         let open = match group {
             None => ClientRequest::Open { session, ttl_ns },
@@ -329,8 +329,8 @@ impl World {
 
     /// Closes the connection. The host notices later, and may or may not receive the requests that are on their way.
     fn leave_host(&mut self, remote: usize) {
-        let Some(host) = self.remotes.all[remote].host.take() else { return };
-        let Remotes { rng, torn, .. } = &mut self.remotes;
+        let Some(host) = self.callers.remotes.all[remote].host.take() else { return };
+        let Remotes { rng, torn, .. } = &mut self.callers.remotes;
         let mut later = rng.u64(0..20 * MS);
         if self.now < HEALED && rng.bool() {
             later = rng.u64(SECOND..5 * SECOND);
@@ -345,11 +345,11 @@ impl World {
 
     /// All clients lose their connections.
     pub(super) fn part_remotes(&mut self) {
-        (0..self.remotes.all.len()).for_each(|remote| self.leave_host(remote));
+        (0..self.callers.remotes.all.len()).for_each(|remote| self.leave_host(remote));
     }
 
     fn send_to_host(&mut self, remote: usize, requests: Requests) {
-        let Remotes { rng, all, .. } = &mut self.remotes;
+        let Remotes { rng, all, .. } = &mut self.callers.remotes;
         let Some(host) = &mut all[remote].host else { return };
         let (least, most) = self.plan.latency;
         let arrives = self.now + rng.u64(least..=most) + rng.u64(0..=host.lag);
@@ -361,7 +361,7 @@ impl World {
 
     /// Whether this is a request on a connection that has broken.
     pub(super) fn is_torn(&self, arrival: &NetworkEvent) -> bool {
-        matches!(arrival, NetworkEvent::Client { connection, .. } if self.remotes.torn.contains(connection))
+        matches!(arrival, NetworkEvent::Client { connection, .. } if self.callers.remotes.torn.contains(connection))
     }
 
     /// Sends a node's answer to its client, if the two are still connected.
@@ -379,7 +379,7 @@ impl World {
             }
             answer => answer,
         };
-        let Remotes { rng, all, .. } = &mut self.remotes;
+        let Remotes { rng, all, .. } = &mut self.callers.remotes;
         let mut hosts = all.iter_mut().enumerate().filter_map(|(remote, client)| Some((remote, client.host.as_mut()?)));
         let Some((remote, host)) = hosts.find(|(_, host)| host.connection == connection) else { return };
         let (least, most) = self.plan.latency;
@@ -389,7 +389,7 @@ impl World {
     }
 
     pub(super) fn reply_arrives(&mut self, remote: usize, connection: ConnectionId, reply: ToClient) {
-        let client = &mut self.remotes.all[remote];
+        let client = &mut self.callers.remotes.all[remote];
         let Some(host) = client.host.as_mut().filter(|host| host.connection == connection) else { return };
         let Place { machine, .. } = host.place;
         // The host's process has ended, and the client will notice that the connection is broken.
@@ -451,7 +451,7 @@ impl World {
         self.trace.note(self.now, &[33, remote as u64], || format!("remote {remote}: its session has expired"));
         // Claims on locks end with the session.
         self.give_up(remote, |call| call.attempts > 0 || call.wants.is_about_lock());
-        if let Some(RemoteClaim { name, .. }) = self.remotes.all[remote].lock.take() {
+        if let Some(RemoteClaim { name, .. }) = self.callers.remotes.all[remote].lock.take() {
             self.report(REMOTES + remote, &MachineEvent::LeavesLock { name });
         }
         self.open_session(remote);
@@ -463,7 +463,7 @@ impl World {
     /// commands get into the log is not defined.
     fn maintain_remote_lock(&mut self, remote: usize) {
         let (ttl, now) = (self.remote_lock_ttl(), self.now);
-        let Remotes { rng, all, .. } = &mut self.remotes;
+        let Remotes { rng, all, .. } = &mut self.callers.remotes;
         let client = &mut all[remote];
         let is_claiming = client.is_claiming();
         let Some(lock) = &mut client.lock else {
@@ -472,8 +472,7 @@ impl World {
             }
             let mut name = rng.u64(0..NAMES);
             if self.plan.loses_answers && rng.bool() {
-                self.lock_calls += 1;
-                name = UNUSED + self.lock_calls;
+                name = UNUSED + self.callers.locks.next_number();
             }
             client.last_claim += 1;
             client.lock =
@@ -491,7 +490,7 @@ impl World {
         if is_claiming {
             return;
         }
-        match self.remotes.all[remote].lock.take_if(|lock| lock.is_over) {
+        match self.callers.remotes.all[remote].lock.take_if(|lock| lock.is_over) {
             Some(RemoteClaim { claim, .. }) => {
                 let payload = coordination::CoordinationAction::Release { claim }.encode();
                 self.begin_remote_call(remote, Wants::Release, payload, None);
@@ -502,7 +501,7 @@ impl World {
 
     /// Requests the lock, or renews the claim. The answer says whether the client holds the lock.
     fn claim_remotely(&mut self, remote: usize) {
-        let Some(RemoteClaim { name, claim, .. }) = self.remotes.all[remote].lock else { return };
+        let Some(RemoteClaim { name, claim, .. }) = self.callers.remotes.all[remote].lock else { return };
         let (name, ttl_ns) = (name.to_string(), self.plan.lock_ttl.unwrap_or(0));
         let payload =
             coordination::CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns, note: String::new() }.encode();
@@ -511,7 +510,7 @@ impl World {
 
     /// The client did not get the lock at once.
     fn try_refused(&mut self, remote: usize, number: u64) {
-        let client = &self.remotes.all[remote];
+        let client = &self.callers.remotes.all[remote];
         let is_claim = client.calls.get(&number).is_some_and(|call| matches!(call.wants, Wants::Claim { .. }));
         if let Some(name) = client.lock.as_ref().map(|lock| lock.name).filter(|name| is_claim && *name >= UNUSED) {
             self.report(REMOTES + remote, &MachineEvent::RefusedLock { name });
@@ -523,7 +522,7 @@ impl World {
             self.try_refused(remote, number);
         }
         let (now, lease) = (self.now, lease(self.remote_lock_ttl()));
-        let Remotes { rng, all, .. } = &mut self.remotes;
+        let Remotes { rng, all, .. } = &mut self.callers.remotes;
         let Some(RemoteCall { wants: Wants::Claim { at }, .. }) = all[remote].calls.remove(&number) else { return };
         let Some(lock) = all[remote].lock.as_mut().filter(|lock| !lock.is_over) else { return };
         let is_lost = lock.held.is_some() && now >= lock.renewed_at + lease;

@@ -43,7 +43,7 @@ impl From<Fault> for Halt {
 impl Process {
     /// Takes one step. A scheduled crash happens between two steps.
     fn step(&mut self) -> Result<(), Halt> {
-        match &mut self.crash {
+        match &mut self.fate.crash {
             Some((0, kind)) => Err(Halt::Crash(*kind)),
             Some((left, _)) => {
                 *left -= 1;
@@ -150,14 +150,14 @@ impl World {
         if before.is_some_and(|before| *process.node.members.borrow().formation.stage() != before) {
             self.stage_was_stored();
         }
-        for (group, index, outcome) in std::mem::take(&mut process.captured) {
+        for (group, index, outcome) in std::mem::take(&mut process.queues.captured) {
             process.node.handle_captured(group, index, outcome);
         }
         Ok(())
     }
 
     fn take_occurred(&mut self, process: &mut Process) {
-        for event in std::mem::take(&mut process.occurred) {
+        for event in std::mem::take(&mut process.network.occurred) {
             let is_end = matches!(event, transport::NetworkEvent::Ended { .. });
             let before = process.node.replica.engine.followed();
             let (node, routes) = process.parts();
@@ -172,7 +172,7 @@ impl World {
     }
 
     fn take_inbox(&mut self, process: &mut Process) -> Result<(), Halt> {
-        let inbox = std::mem::take(&mut process.inbox);
+        let inbox = std::mem::take(&mut process.queues.inbox);
         process.node.handle_application_applied(process.application.applied);
         for proposal in inbox.proposals {
             process.node.handle_proposal(proposal);
@@ -202,8 +202,8 @@ impl World {
                     if let Packet::Raft(FIRST_GROUP, message) = &packet {
                         self.report_message(machine, message);
                     }
-                    match process.peers.get(&to).and_then(PeerConnections::route) {
-                        Some(_) => process.outbox.push((to, packet)),
+                    match process.network.peers.get(&to).and_then(PeerConnections::route) {
+                        Some(_) => process.network.outbox.push((to, packet)),
                         None => process.node.handle_unsent(to, &packet),
                     }
                 }
@@ -223,7 +223,7 @@ impl World {
                         (Completion::Leadership(leadership), _) => self.watch_leader(machine, process.id, leadership),
                         _ => {}
                     }
-                    process.completions.push(ToApplication::Completion(group, completion));
+                    process.queues.completions.push(ToApplication::Completion(group, completion));
                 }
                 Output::SendToClient { connection, answer } => self.answer_remote(process, connection, answer),
                 // The simulator has no operator's tools. Its clients ask for no status, leave on their own, and are too
@@ -234,23 +234,29 @@ impl World {
                 | Output::RedirectClients
                 | Output::LimitReached(_) => {}
                 Output::SendSnapshot { name, message } => self.send_snapshot(process, &name, message),
-                Output::Capture { group, marker } => process.completions.push(ToApplication::Capture(group, marker)),
+                Output::Capture { group, marker } => {
+                    process.queues.completions.push(ToApplication::Capture(group, marker))
+                }
                 Output::Restore(name) => {
-                    let file = self.machines[machine].snapshots.open(&name).expect("the log names it");
-                    process.completions.push(ToApplication::Completion(name.group, Completion::Restore { file }));
+                    let file = self.machines[machine].storage.snapshots.open(&name).expect("the log names it");
+                    process
+                        .queues
+                        .completions
+                        .push(ToApplication::Completion(name.group, Completion::Restore { file }));
                 }
                 Output::RemoveSnapshots { but } => {
-                    self.machines[machine].snapshots.retain(&but).expect("a simulated disk lets go of files");
+                    self.machines[machine].storage.snapshots.retain(&but).expect("a simulated disk lets go of files");
                 }
                 Output::LearnAddress { peer, source, address } => self.learn_address(process, peer, source, &address),
                 Output::StopDialling(peer) => {
-                    process.addresses.remove(&peer);
+                    process.network.addresses.remove(&peer);
                 }
                 Output::ClearGuesses => {
-                    process.addresses.values_mut().for_each(|addresses| addresses.guess(Vec::new()));
+                    process.network.addresses.values_mut().for_each(|addresses| addresses.guess(Vec::new()));
                 }
                 Output::HangUp(peer) => {
-                    let connections = process.peers.get(&peer).map(|peer| peer.connections().collect::<Vec<_>>());
+                    let connections =
+                        process.network.peers.get(&peer).map(|peer| peer.connections().collect::<Vec<_>>());
                     connections.into_iter().flatten().for_each(|connection| self.close_local(process, connection));
                 }
                 Output::Members => self.watch_members(machine, process),
@@ -324,7 +330,7 @@ impl World {
         }
         let gathered = gather(std::mem::take(&mut process.persister.queue));
         let disk = &self.machines[machine];
-        disk.disk.begin(&gathered.batch);
+        disk.storage.disk.begin(&gathered.batch);
         let slow = disk.faults.slow_disk.filter(|(_, until)| *until > self.now).map(|(fsync, _)| fsync);
         let (least, most) = self.plan.fsync;
         let takes = match (gathered.batch.sync, slow) {
@@ -344,16 +350,16 @@ impl World {
         match self.rng.u32(0..4) {
             0 | 1 => {
                 let kind = if self.rng.bool() { Crash::PowerLoss } else { Crash::Kill };
-                process.crash = Some((self.rng.u32(0..80), kind));
-                process.down = self.rng.u64(50..800) * MS;
+                process.fate.crash = Some((self.rng.u32(0..80), kind));
+                process.fate.down = self.rng.u64(50..800) * MS;
             }
             2 => {
                 let fsync = self.rng.u64(300..3000) * MS;
                 self.machines[machine].faults.slow_disk = Some((fsync, self.now + fsync));
                 if self.plan.edition >= 21 {
                     // By then, the application may have restored a snapshot whose installation is not durable yet.
-                    process.crash = Some((self.rng.u32(0..200), Crash::PowerLoss));
-                    process.down = self.rng.u64(50..800) * MS;
+                    process.fate.crash = Some((self.rng.u32(0..200), Crash::PowerLoss));
+                    process.fate.down = self.rng.u64(50..800) * MS;
                 }
             }
             _ => {}
@@ -362,10 +368,10 @@ impl World {
 
     /// Passes completions to the application, and schedules its next turn.
     pub(super) fn complete(&mut self, process: &mut Process) {
-        if process.completions.is_empty() {
+        if process.queues.completions.is_empty() {
             return;
         }
-        process.application.completions.extend(process.completions.drain(..));
+        process.application.completions.extend(process.queues.completions.drain(..));
         if !std::mem::replace(&mut process.application.is_due, true) {
             let at = self.now + self.rng.u64(MS / 100..MS / 2);
             self.schedule(at, Happening::Turn(process.place));
@@ -390,8 +396,8 @@ impl World {
         }
         let (applied, digest) = process.seen.digest;
         self.report(machine, &MachineEvent::Digest { applied, digest });
-        let open_calls = self.workload.open_calls(machine) + self.operator.open_calls(machine);
-        let open_calls = open_calls + self.group_clients.open_table_calls(machine);
+        let open_calls = self.callers.workload.open_calls(machine) + self.callers.operator.open_calls(machine);
+        let open_calls = open_calls + self.callers.group_clients.open_table_calls(machine);
         let open_calls = open_calls + process.application.locks.open_calls();
         let sizes = process.node.replica.engine.sizes();
         self.report(machine, &MachineEvent::Held { sizes: &sizes, open_calls });

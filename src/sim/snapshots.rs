@@ -18,7 +18,7 @@ impl World {
     /// Sends a snapshot to `message.to`.
     pub(super) fn send_snapshot(&mut self, process: &Process, name: &SnapshotName, message: Box<Message>) {
         let (place, peer) = (process.place, message.to);
-        let file = self.machines[place.machine].snapshots.open(name);
+        let file = self.machines[place.machine].storage.snapshots.open(name);
         let there = self.receiver(process, peer);
         let takes = [20 * MS, 300 * MS, 3000 * MS][self.rng.usize(0..3)];
         let at = self.now + self.rng.u64(MS..takes);
@@ -36,7 +36,7 @@ impl World {
     /// cannot, it asks the receiver over the route to dial the sender (`transport::snapshots`). So a route in either
     /// direction is enough.
     fn receiver(&self, process: &Process, peer: u64) -> Option<Place> {
-        let peer = process.peers.get(&peer)?;
+        let peer = process.network.peers.get(&peer)?;
         let route = if mutants::on(Mutant::NeverAskToDialBack) { peer.dialled } else { peer.route() };
         let connection = self.wires.connections.get(&route?)?;
         Some(connection.ends[1 - connection.end_of(process.place)])
@@ -58,7 +58,7 @@ impl World {
         let lost = self.goes_wrong(10);
         let place = place.filter(|_| passes && !lost && self.machines[to].faults.paused_until <= self.now);
         let arrived = place.is_some_and(|place| {
-            let copy = copy(file.as_ref(), self.machines[to].snapshots.as_ref());
+            let copy = copy(file.as_ref(), self.machines[to].storage.snapshots.as_ref());
             let id = message.from;
             self.occurs(
                 place,
@@ -83,7 +83,8 @@ impl World {
 
     /// Passes something that has arrived to a process, if that still runs.
     pub(super) fn occurs(&mut self, place: Place, occurred: NetworkEvent) {
-        if !self.is_torn(&occurred) && self.with(place, |_, process| process.occurred.push(occurred)).is_some() {
+        if !self.is_torn(&occurred) && self.with(place, |_, process| process.network.occurred.push(occurred)).is_some()
+        {
             self.wake_soon(place.machine);
         }
     }

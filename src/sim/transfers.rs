@@ -1,5 +1,7 @@
 //! Calls of applications for leadership transfers.
 
+use std::collections::BTreeMap;
+
 use super::clock::Time;
 use super::event::MachineEvent;
 use super::network::MachineId;
@@ -12,6 +14,15 @@ use crate::port::Request;
 /// The numbers of these calls. Clients' calls have lower ones.
 const FIRST: Token = 1 << 48;
 
+/// The calls for leadership transfers.
+#[derive(Default)]
+pub struct TransferCalls {
+    /// The machine of each pending call.
+    pending: BTreeMap<Token, MachineId>,
+    /// How many there were in all.
+    count: Token,
+}
+
 impl World {
     /// An application asks for a leadership transfer, if it runs and its node is not closing.
     pub(super) fn call_for_leader(&mut self, target: Target, to: Option<MachineId>, timeout: Option<Time>) {
@@ -20,9 +31,9 @@ impl World {
             return;
         }
         let (deadline_ns, deadline) = self.deadline(machine, timeout);
-        let token = FIRST + self.transfers.1;
-        self.transfers.1 += 1;
-        self.transfers.0.insert(token, machine);
+        let token = FIRST + self.callers.transfers.count;
+        self.callers.transfers.count += 1;
+        self.callers.transfers.pending.insert(token, machine);
         self.report(machine, &MachineEvent::CalledForLeader { call: token, deadline });
         let to = to.map(|to| self.machines[to].node);
         self.ask(machine, Request::TransferLeader { token, to, deadline_ns });
@@ -31,14 +42,16 @@ impl World {
     /// An application asks its node for something.
     pub(super) fn ask(&mut self, machine: MachineId, request: Request) {
         if let Some(process) = &mut self.machines[machine].process {
-            process.inbox.requests.push(request);
+            process.queues.inbox.requests.push(request);
         }
         self.wake_soon(machine);
     }
 
     /// Such a call ends. Returns `false` if `token` is no such call.
     pub(super) fn end_transfer(&mut self, token: Token, is_lost: bool) -> bool {
-        let Some(machine) = self.transfers.0.remove(&token) else { return (FIRST..CHANGES).contains(&token) };
+        let Some(machine) = self.callers.transfers.pending.remove(&token) else {
+            return (FIRST..CHANGES).contains(&token);
+        };
         self.trace.note(self.now, &[20, token], || format!("the call for another leader on machine {machine} ends"));
         self.report(machine, &MachineEvent::LeaderCallEnded { call: token, is_lost });
         true
@@ -46,7 +59,7 @@ impl World {
 
     /// A process has ended, and its pending calls with it.
     pub(super) fn lose_transfers(&mut self, machine: MachineId) {
-        let lost = self.transfers.0.iter().filter(|(_, at)| **at == machine).map(|(token, _)| *token);
+        let lost = self.callers.transfers.pending.iter().filter(|(_, at)| **at == machine).map(|(token, _)| *token);
         for token in lost.collect::<Vec<_>>() {
             self.end_transfer(token, true);
         }

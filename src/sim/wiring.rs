@@ -50,16 +50,16 @@ impl World {
 
     pub(super) fn dial(&mut self, place: Place, peer: NodeId) {
         let Some(process) = self.process(place) else { return };
-        let entry = process.peers.entry(peer).or_default();
+        let entry = process.network.peers.entry(peer).or_default();
         if entry.dialled.is_some() {
             entry.dialling = false;
             return;
         }
         entry.dialling = true;
-        let hello = Rc::new(process.gate.hello(peer));
-        let Some(addresses) = process.addresses.get(&peer).map(Addresses::all) else {
+        let hello = Rc::new(process.network.gate.hello(peer));
+        let Some(addresses) = process.network.addresses.get(&peer).map(Addresses::all) else {
             // The node no longer dials this peer.
-            process.peers.entry(peer).or_default().dialling = false;
+            process.network.peers.entry(peer).or_default().dialling = false;
             return;
         };
         // All addresses are tried at nearly the same time. The one at which the peer answers wins.
@@ -84,7 +84,7 @@ impl World {
     fn redial(&mut self, place: Place, peer: NodeId, took: Time) {
         let chance = self.rng.f64() / 2.0 + 0.5;
         let Some(process) = self.process(place) else { return };
-        let entry = process.peers.entry(peer).or_default();
+        let entry = process.network.peers.entry(peer).or_default();
         entry.dialling = true;
         entry.pause = (2 * entry.pause).clamp(REDIAL_MIN, REDIAL_MAX);
         let pause = entry.pause as f64 * chance;
@@ -103,7 +103,7 @@ impl World {
             }
             return self.redial(from, peer, MS);
         };
-        let (id, place, ours) = (process.id, process.place, Rc::new(process.gate.hello(hello.from)));
+        let (id, place, ours) = (process.id, process.place, Rc::new(process.network.gate.hello(hello.from)));
         let admitted = check(process, &ours, hello);
         let way = self.way(to, from.machine);
         match admitted {
@@ -132,10 +132,10 @@ impl World {
     /// ended, if no connection to it is left (`transport::Peers::refused_at`).
     pub(super) fn not_listening(&mut self, place: Place, peer: NodeId, there: MachineId) {
         let Some(process) = self.process(place) else { return };
-        let entry = process.peers.entry(peer).or_default();
+        let entry = process.network.peers.entry(peer).or_default();
         let has_ended = entry.route().is_none() && entry.start.take_if(|(_, at)| *at == Some(there)).is_some();
         if has_ended {
-            process.occurred.push(NetworkEvent::Ended { peer });
+            process.network.occurred.push(NetworkEvent::Ended { peer });
             self.wake_soon(place.machine);
         }
     }
@@ -190,7 +190,7 @@ impl World {
         let is_lost = connection.is_dead || !connection.open[DIALLER];
         let is_lost = is_lost || self.wires.is_blocked(ends[DIALLER].machine, acceptor.machine);
         let admitted = self.with(acceptor, |world, process| {
-            !is_lost && process.gate.admit(&hello).is_ok() && world.admit(process, id, ACCEPTOR)
+            !is_lost && process.network.gate.admit(&hello).is_ok() && world.admit(process, id, ACCEPTOR)
         });
         match admitted {
             Some(true) => self.wake_soon(acceptor.machine),
@@ -210,7 +210,7 @@ impl World {
             let connection = world.wires.connections.get(&other)?;
             Some(connection.hellos[1 - connection.end_of(process.place)].boot)
         };
-        let entry = process.peers.entry(peer).or_default();
+        let entry = process.network.peers.entry(peer).or_default();
         let mut outdated = Vec::new();
         let others = entry.connections().collect::<Vec<_>>();
         if end == ACCEPTOR && entry.inbound.len() >= INBOUND_MAX {
@@ -232,17 +232,17 @@ impl World {
                 _ => {}
             }
         }
-        let entry = process.peers.entry(peer).or_default();
+        let entry = process.network.peers.entry(peer).or_default();
         let before = entry.start.filter(|(known, _)| *known == boot).and_then(|(_, at)| at);
         let earlier = entry.start.replace((boot, if end == DIALLER { Some(there) } else { before }));
         if self.plan.notices_ends && earlier.is_some_and(|(earlier, _)| earlier < boot) {
-            process.occurred.push(NetworkEvent::Ended { peer });
+            process.network.occurred.push(NetworkEvent::Ended { peer });
         }
         if end == DIALLER {
             entry.dialled = Some(id);
             entry.dialling = false;
             entry.pause = 0;
-            if let Some(addresses) = process.addresses.get_mut(&peer) {
+            if let Some(addresses) = process.network.addresses.get_mut(&peer) {
                 addresses.learn(Source::Dialled, &reached);
             }
         } else {
@@ -264,7 +264,7 @@ impl World {
         let Some(connection) = self.wires.connections.get(&id) else { return };
         let end = connection.end_of(process.place);
         let peer = connection.hellos[1 - end].from;
-        let Some(entry) = process.peers.get_mut(&peer) else { return };
+        let Some(entry) = process.network.peers.get_mut(&peer) else { return };
         // A connection that has lasted is dialled again without a pause (`transport::peer::dialer`).
         let has_lasted = self.plan.notices_ends && self.now >= connection.since + SECOND;
         entry.forget(id);
@@ -323,8 +323,10 @@ impl World {
 
     /// Sends the packets of a round, each on the route at that moment.
     pub(super) fn flush(&mut self, process: &mut Process) {
-        for (peer, packet) in std::mem::take(&mut process.outbox) {
-            let Some(id) = process.peers.get(&peer).and_then(super::network::PeerConnections::route) else { continue };
+        for (peer, packet) in std::mem::take(&mut process.network.outbox) {
+            let Some(id) = process.network.peers.get(&peer).and_then(super::network::PeerConnections::route) else {
+                continue;
+            };
             self.send(process.place, id, packet);
         }
     }
@@ -368,7 +370,7 @@ impl World {
         let Some(process) = self.process(to) else { return };
         // No call waits for this packet: the process handles it in its next round, and is not woken for it.
         let is_for_later = matches!(packet, Packet::Durable(..) | Packet::Load(_));
-        process.occurred.push(arrived(peer, packet));
+        process.network.occurred.push(arrived(peer, packet));
         if !is_for_later {
             self.wake_soon(to.machine);
         }
@@ -438,7 +440,7 @@ impl World {
     fn replay(&mut self, process: &mut Process, peer: NodeId, id: ConnectionId, end: usize) {
         let Some(connection) = self.wires.connections.get(&id) else { return };
         let (from, to) = (connection.ends[end], connection.ends[1 - end]);
-        let route = process.peers.get(&peer).and_then(super::network::PeerConnections::route);
+        let route = process.network.peers.get(&peer).and_then(super::network::PeerConnections::route);
         let replays = std::mem::take(&mut self.wires.replays);
         for (sender, receiver, packets) in replays {
             if (sender, receiver) != (from, to) {
@@ -455,27 +457,27 @@ impl World {
 /// be before the answer.
 fn check(process: &Process, ours: &Hello, theirs: &Hello) -> Result<bool, Refusal> {
     check_ends(ours, theirs)?;
-    process.gate.admit(theirs)?;
+    process.network.gate.admit(theirs)?;
     Ok(process.node.members.borrow().remembers(theirs.from))
 }
 
 /// Reports to the node if the route to `peer` has changed (`transport::Peers::reroute`). A new connection comes with the
 /// peer's hello message.
 fn reroute(process: &mut Process, peer: NodeId, hello: Option<Rc<Hello>>) {
-    let Some(entry) = process.peers.get_mut(&peer) else { return };
+    let Some(entry) = process.network.peers.get_mut(&peer) else { return };
     let lost = entry.reported.is_some_and(|reported| !entry.connections().any(|connection| connection == reported));
     let occurred = match (entry.reported, entry.route()) {
         (reported, route) if reported == route => return,
         (None, Some(_)) => hello.map(|hello| NetworkEvent::Up { peer, hello, connection: 0 }),
         (Some(_), Some(_)) => Some(NetworkEvent::Routed { peer, connection: 0, lost }),
         (Some(_), None) => {
-            process.outbox.retain(|(to, _)| *to != peer);
+            process.network.outbox.retain(|(to, _)| *to != peer);
             Some(NetworkEvent::Down { peer, reason: "it broke".into(), clean: false })
         }
         (None, None) => None,
     };
     entry.reported = entry.route();
-    process.occurred.extend(occurred);
+    process.network.occurred.extend(occurred);
 }
 
 fn describe(packet: &Packet) -> String {

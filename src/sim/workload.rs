@@ -119,7 +119,7 @@ fn under_key(call: Token, payload: &[u8]) -> Command {
 
 impl World {
     pub(super) fn begin_workload(&mut self) {
-        for client in 0..self.workload.clients.len() {
+        for client in 0..self.callers.workload.clients.len() {
             let at = self.rng.u64(0..2 * SECOND);
             self.schedule(at, Happening::Client(client));
         }
@@ -127,29 +127,29 @@ impl World {
 
     /// A client makes a call, if its application runs and its node is not closing.
     pub(super) fn client(&mut self, client: usize) {
-        let machine = self.workload.clients[client].machine;
-        if self.now > LAST_CALLS || self.workload.clients[client].waits {
+        let machine = self.callers.workload.clients[client].machine;
+        if self.now > LAST_CALLS || self.callers.workload.clients[client].waits {
             return;
         }
         if !self.may_call(machine) {
             return self.schedule(self.now + 100 * MS, Happening::Client(client));
         }
         if let Some(gap) = self.plan.gap(self.now) {
-            let pause = self.workload.rng.u64(0..=2 * self.plan.think);
+            let pause = self.callers.workload.rng.u64(0..=2 * self.plan.think);
             return self.schedule(gap.until + pause, Happening::Client(client));
         }
-        let operation = self.workload.clients[client].again.take();
-        let operation = operation.unwrap_or_else(|| self.workload.operation(self.now));
-        let timeout = match self.workload.rng.u32(0..10) {
+        let operation = self.callers.workload.clients[client].again.take();
+        let operation = operation.unwrap_or_else(|| self.callers.workload.operation(self.now));
+        let timeout = match self.callers.workload.rng.u32(0..10) {
             0 => None,
             1..=5 if self.plan.troubled_installs => None,
             1..=5 if self.plan.hasty_reads && operation.action == ObjectAction::Read => {
-                Some(self.workload.rng.u64(1..200) * MS)
+                Some(self.callers.workload.rng.u64(1..200) * MS)
             }
-            1 => Some(self.workload.rng.u64(1..100) * MS),
-            _ => Some(self.workload.rng.u64(200..8000) * MS),
+            1 => Some(self.callers.workload.rng.u64(1..100) * MS),
+            _ => Some(self.callers.workload.rng.u64(200..8000) * MS),
         };
-        self.workload.clients[client].waits = true;
+        self.callers.workload.clients[client].waits = true;
         self.call(Some(client), machine, operation, timeout);
         self.wake_soon(machine);
     }
@@ -176,18 +176,18 @@ impl World {
             return;
         }
         for _ in 0..calls {
-            let value = self.workload.last + 1;
+            let value = self.callers.workload.last + 1;
             let operation = Operation { key: APART + 3 * value, action: ObjectAction::Write(value) };
-            let timeout = self.workload.rng.u64(200..8000) * MS;
+            let timeout = self.callers.workload.rng.u64(200..8000) * MS;
             self.call(None, machine, operation, Some(timeout));
         }
         self.wake_soon(machine);
     }
 
     fn call(&mut self, client: Option<usize>, machine: MachineId, operation: Operation, timeout: Option<Time>) {
-        self.workload.last += 1;
-        let token = self.workload.last;
-        let padding = self.workload.rng.usize(0..=self.plan.padding);
+        self.callers.workload.last += 1;
+        let token = self.callers.workload.last;
+        let padding = self.callers.workload.rng.usize(0..=self.plan.padding);
         let (deadline_ns, deadline) = self.deadline(machine, timeout);
         self.figures.calls += 1;
         let is_read = operation.action == ObjectAction::Read;
@@ -202,18 +202,18 @@ impl World {
             format!("{who} on machine {machine}: call {token}, {what}, until {deadline:?}")
         });
         let of_hundred = self.plan.keyed;
-        let is_keyed = of_hundred > 0 && !is_read && self.workload.rng.u32(0..100) < of_hundred;
+        let is_keyed = of_hundred > 0 && !is_read && self.callers.workload.rng.u32(0..100) < of_hundred;
         let keyed = if is_keyed { Keyed::First } else { Keyed::No };
-        self.workload.open.insert(token, OpenCall { client, machine, operation, keyed });
+        self.callers.workload.open.insert(token, OpenCall { client, machine, operation, keyed });
         self.report(machine, &MachineEvent::Called { call: token, operation, deadline });
         let Some(process) = &mut self.machines[machine].process else { return };
         if is_read {
-            return process.inbox.requests.push(Request::ReadBarrier { token, deadline_ns });
+            return process.queues.inbox.requests.push(Request::ReadBarrier { token, deadline_ns });
         }
         let mut payload = encode(token, operation, padding);
         payload.extend(guests.unwrap_or_default());
         let command = if keyed == Keyed::No { Command::new(&payload) } else { under_key(token, &payload) };
-        process.inbox.proposals.push(Proposal { token, command: command.clone(), deadline_ns });
+        process.queues.inbox.proposals.push(Proposal { token, command: command.clone(), deadline_ns });
         if keyed == Keyed::First {
             self.call_again(operation, command);
         }
@@ -221,22 +221,24 @@ impl World {
 
     /// Another caller proposes the same command through any machine that runs.
     fn call_again(&mut self, operation: Operation, command: Command) {
-        let machine = self.workload.rng.usize(0..self.machines.len());
+        let machine = self.callers.workload.rng.usize(0..self.machines.len());
         if !self.may_call(machine) {
             return;
         }
-        self.workload.last += 1;
-        let token = self.workload.last;
-        self.workload.open.insert(token, OpenCall { client: None, machine, operation, keyed: Keyed::Second });
+        self.callers.workload.last += 1;
+        let token = self.callers.workload.last;
+        self.callers.workload.open.insert(token, OpenCall { client: None, machine, operation, keyed: Keyed::Second });
         if let Some(process) = &mut self.machines[machine].process {
-            process.inbox.proposals.push(Proposal { token, command, deadline_ns: None });
+            process.queues.inbox.proposals.push(Proposal { token, command, deadline_ns: None });
         }
         self.wake_soon(machine);
     }
 
     /// A call ends. Its client continues after a pause.
     pub(super) fn end_call(&mut self, token: Token, how: Ended) {
-        let Some(OpenCall { client, machine, operation, keyed }) = self.workload.open.remove(&token) else { return };
+        let Some(OpenCall { client, machine, operation, keyed }) = self.callers.workload.open.remove(&token) else {
+            return;
+        };
         let how = match (keyed, how) {
             (Keyed::Second, _) => return,
             // This caller's proposal was not committed, but that of the other one may be.
@@ -247,17 +249,17 @@ impl World {
         self.figures.answered += u64::from(matches!(how, Ended::Answered { .. }));
         self.report(machine, &MachineEvent::CallEnded { call: token, how });
         let Some(client) = client else { return };
-        let again = how == Ended::NotCommitted && self.workload.rng.bool();
-        let waiting = &mut self.workload.clients[client];
+        let again = how == Ended::NotCommitted && self.callers.workload.rng.bool();
+        let waiting = &mut self.callers.workload.clients[client];
         waiting.waits = false;
         waiting.again = again.then_some(operation);
-        let pause = self.workload.rng.u64(0..=2 * self.plan.think);
+        let pause = self.callers.workload.rng.u64(0..=2 * self.plan.think);
         self.schedule(self.now + pause, Happening::Client(client));
     }
 
     /// A process has ended, and its pending calls with it.
     pub(super) fn lose_calls(&mut self, machine: MachineId) {
-        let of_machine = self.workload.open.iter().filter(|(_, call)| call.machine == machine);
+        let of_machine = self.callers.workload.open.iter().filter(|(_, call)| call.machine == machine);
         for token in of_machine.map(|(token, _)| *token).collect::<Vec<_>>() {
             self.end_call(token, Ended::Lost);
         }

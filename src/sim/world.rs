@@ -15,17 +15,19 @@ use super::disk::Disk;
 use super::event::{Ending, MachineEvent, Standing, Stopped};
 use super::groups::GroupClients;
 use super::guest::Guest;
-use super::machine::{address, name, Machine, PORT};
+use super::lockers::LockCalls;
+use super::machine::{address, name, Launch, Machine, PORT};
 use super::members::{has_quorum, Newest};
 use super::network::{ConnectionId, MachineId, Place, Wires, ACCEPTOR, DIALLER};
 use super::operator::{Again, Operator};
 use super::plan::{Fault, Plan, Since, Target, END, HEALED};
 use super::remotes::Remotes;
 use super::trace::Trace;
+use super::transfers::TransferCalls;
 use super::workload::Workload;
 use crate::driver::options::Joins;
 use crate::engine::command::Command;
-use crate::engine::{GroupId, NodeId, Token};
+use crate::engine::{GroupId, NodeId};
 use crate::node::output::ToClient;
 use crate::node::Moment;
 use crate::storage::snapshot::{Head, SnapshotFile};
@@ -162,7 +164,7 @@ pub struct World {
     agenda: Agenda,
     pub(super) machines: Vec<Machine>,
     pub(super) wires: Wires,
-    pub(super) workload: Workload,
+    pub(super) callers: Callers,
     /// A user's state machine, which applies what the applications apply.
     pub(super) guest: Option<Box<dyn Guest>>,
     pub(super) checkers: Checkers,
@@ -170,21 +172,29 @@ pub struct World {
     pub(super) figures: RunFigures,
     /// Some of the applied commands: sender, index, and command.
     pub(super) applied: VecDeque<(NodeId, u64, Command)>,
-    /// The pending calls for leadership transfers, and how many there were in all.
-    pub(super) transfers: (BTreeMap<Token, MachineId>, Token),
-    /// The random generator for applications that use locks, and how many calls these have made.
-    pub(super) lock_rng: Rng,
-    pub(super) lock_calls: u64,
+    pub(super) forming: Forming,
+}
+
+/// All that call the nodes.
+pub(super) struct Callers {
+    pub workload: Workload,
+    pub transfers: TransferCalls,
+    pub locks: LockCalls,
     /// Clients without a replica.
-    pub(super) remotes: Remotes,
+    pub remotes: Remotes,
     /// Clients of groups besides the first one.
-    pub(super) group_clients: GroupClients,
+    pub group_clients: GroupClients,
     /// The operator, who changes the members.
-    pub(super) operator: Operator,
+    pub operator: Operator,
+}
+
+/// How far the founders have come in forming the cluster.
+#[derive(Default)]
+pub(super) struct Forming {
     /// Whether a founder's disk was wiped before all had formed the cluster. Then the others may wait for it for ever.
-    pub(super) may_never_form: bool,
+    pub may_never_form: bool,
     /// How many stages of the cluster's formation are durable, counted over all nodes.
-    stages: u32,
+    pub stages: u32,
 }
 
 impl World {
@@ -197,20 +207,20 @@ impl World {
             agenda: Agenda::default(),
             machines: Vec::new(),
             wires: Wires::default(),
-            workload: Workload::new(plan, &mut rng),
             guest: None,
             checkers: Checkers::new(plan),
             trace: Trace::new(record),
             figures: RunFigures::default(),
             applied: VecDeque::new(),
-            transfers: Default::default(),
-            lock_rng: Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_000c),
-            lock_calls: 0,
-            remotes: Remotes::new(plan),
-            group_clients: GroupClients::new(plan),
-            operator: Operator::default(),
-            may_never_form: false,
-            stages: 0,
+            callers: Callers {
+                workload: Workload::new(plan, &mut rng),
+                transfers: TransferCalls::default(),
+                locks: LockCalls { rng: Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_000c), count: 0 },
+                remotes: Remotes::new(plan),
+                group_clients: GroupClients::new(plan),
+                operator: Operator::default(),
+            },
+            forming: Forming::default(),
             rng,
         };
         let founders = world.founders();
@@ -218,7 +228,8 @@ impl World {
             let clock = Clock::new(&mut world.rng);
             let machine = Machine::new(id as NodeId + 1, clock, Disk::new(plan.files));
             let joins = plan.names.then(|| Joins { name: name(id), identity: None });
-            world.machines.push(Machine { listed: founders.clone(), joins, ..machine });
+            let launch = Launch { listed: founders.clone(), joins, ..machine.launch };
+            world.machines.push(Machine { launch, ..machine });
             let at = world.rng.u64(0..SECOND);
             world.start_at(id, at);
         }
@@ -326,10 +337,10 @@ impl World {
 
     /// A node has stored a stage of the cluster's formation: faults may be scheduled for that moment.
     pub(super) fn stage_was_stored(&mut self) {
-        self.stages += 1;
+        self.forming.stages += 1;
         for (number, scheduled) in self.plan.faults.clone().into_iter().enumerate() {
             let at = self.now + scheduled.at;
-            if scheduled.since == Since::Stage(self.stages) && at < HEALED {
+            if scheduled.since == Since::Stage(self.forming.stages) && at < HEALED {
                 self.schedule(at, Happening::Fault(number));
             }
         }
@@ -441,7 +452,7 @@ impl World {
             Some((*machine, standings.collect()))
         });
         let groups = groups.collect();
-        let recovers = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.may_never_form;
+        let recovers = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.forming.may_never_form;
         let (removed_and_runs, without_a_vote) = (self.removed_and_runs(&newest), self.lack_votes(&newest));
         let replicas = match self.plan.replicas {
             0 => healthy.len(),
