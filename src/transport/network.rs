@@ -182,13 +182,13 @@ impl Network {
     /// If that file is already being sent to `to`, the transfer continues with the new message. A transfer of another
     /// file of the same group is cancelled.
     pub fn send_snapshot(&mut self, to: NodeId, group: GroupId, message: &Message, file: Arc<dyn SnapshotFile>) {
-        self.peers.snapshots.send(&self.peers, to, group, message, file);
+        self.peers.services.snapshots.send(&self.peers, to, group, message, file);
     }
 
     /// Answers a request of an operator's tool ([`NetworkEvent::Asked`](super::NetworkEvent::Asked)). Does nothing if the tool has
     /// disconnected.
     pub fn answer(&self, connection: u64, response: &Response) {
-        self.peers.tools.answer(connection, response);
+        self.peers.services.tools.answer(connection, response);
     }
 
     /// Answers a request of an operator's tool with a piece of a snapshot's file from `offset` on, once it is read.
@@ -212,28 +212,28 @@ impl Network {
     /// Adds an answer to this round's frames for a client ([`NetworkEvent::Client`](super::NetworkEvent::Client)). Does nothing if
     /// the client has disconnected.
     pub fn send_to_client(&self, connection: u64, answer: Reply<'_>) {
-        self.peers.clients.add_answer(connection, answer);
+        self.peers.services.clients.add_answer(connection, answer);
     }
 
     /// Sends a client the reason, then closes its connection.
     pub fn refuse_client(&self, connection: u64, refusal: Refusal) {
-        self.peers.clients.refuse(connection, refusal);
+        self.peers.services.clients.refuse(connection, refusal);
     }
 
     /// Whether the certificate of this client allows it to change anything.
     pub fn client_may_write(&self, connection: u64) -> bool {
-        self.peers.clients.may_write(connection)
+        self.peers.services.clients.may_write(connection)
     }
 
     /// The client's address or process, for operators; empty if it has disconnected.
     pub fn client_address(&self, connection: u64) -> String {
-        self.peers.clients.address(connection)
+        self.peers.services.clients.address(connection)
     }
 
     /// Asks all clients to connect to other nodes, and refuses new ones, because this node is about to close. Clients
     /// stay connected until they have found another node, or this node closes.
     pub fn redirect_clients(&self) {
-        self.peers.clients.redirect(&self.peers);
+        self.peers.services.clients.redirect(&self.peers);
     }
 
     /// Writes this round's batches without waiting. What a socket does not take, its connection's task writes later.
@@ -241,7 +241,7 @@ impl Network {
         for peer in self.touched.drain(..) {
             self.peers.flush(peer);
         }
-        self.peers.clients.flush(&self.peers);
+        self.peers.services.clients.flush(&self.peers);
     }
 
     /// Stops listening and dialling, sends Goodbye on all connections, and waits until the peers have closed them. Data

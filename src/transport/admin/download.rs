@@ -118,17 +118,17 @@ pub(in crate::transport) fn send_piece(
 ) {
     let here = Rc::clone(peers);
     peers.tasks.spawn(async move {
-        let length = here.snapshots.piece_bytes;
+        let length = here.services.snapshots.piece_bytes;
         let read = move || file.read_at(offset, length).map_err(|error| error.to_string());
         let answer = match here.tasks.blocking(read).await {
             Some(Ok(piece)) => {
-                here.snapshots.may_send(piece.len()).await;
+                here.services.snapshots.may_send(piece.len()).await;
                 wrap(piece)
             }
             Some(Err(reason)) => Answer::Problem(Problem::new(ProblemKind::Refused, reason)),
             // The network has ended.
             None => return,
         };
-        here.tools.answer(connection, &Response { number, answer: Some(answer) });
+        here.services.tools.answer(connection, &Response { number, answer: Some(answer) });
     });
 }

@@ -93,7 +93,7 @@ pub(in crate::transport) fn admit(
     if peers.is_closing() || configure_for_files(stream.socket(), peers.options.silence_timeout).is_err() {
         return;
     }
-    if !peers.tools.make_room(peers) {
+    if !peers.services.tools.make_room(peers) {
         peers.limits.reached(Limit::AdminConnections);
         let many = peers.options.admin_connections_max;
         let refusal = Refusal::new(
@@ -109,8 +109,8 @@ pub(in crate::transport) fn admit(
         return;
     }
     tracing::debug!(node = peers.me, %from, rights = ?handshake.rights, "an operator's tool is connected");
-    let number = peers.tools.count.get() + 1;
-    peers.tools.count.set(number);
+    let number = peers.services.tools.count.get() + 1;
+    peers.services.tools.count.set(number);
     let tool = Rc::new(Tool {
         number,
         version: handshake.version,
@@ -125,7 +125,7 @@ pub(in crate::transport) fn admit(
     });
     // The new task does not run before this one yields, so it is in the list before it ends.
     if let Some(task) = peers.tasks.spawn(Rc::clone(&tool).run(Rc::clone(peers), stream)) {
-        peers.tools.connected.borrow_mut().push(Entry { tool, task });
+        peers.services.tools.connected.borrow_mut().push(Entry { tool, task });
     }
 }
 
@@ -186,7 +186,7 @@ impl Tool {
         if self.closing.get() {
             linger(&mut stream).await;
         }
-        peers.tools.remove(self.number);
+        peers.services.tools.remove(self.number);
         self.report_left(&peers);
         match end {
             ToolEnd::Over(reason) => tracing::debug!(node = peers.me, %reason, "an operator's tool has left"),

@@ -111,8 +111,8 @@ pub(in crate::transport) fn serve(
     if peers.is_closing() {
         return;
     }
-    let number = peers.clients.count.get() + 1;
-    peers.clients.count.set(number);
+    let number = peers.services.clients.count.get() + 1;
+    peers.services.clients.count.set(number);
     let client = Rc::new(ServedClient {
         number,
         source,
@@ -125,14 +125,14 @@ pub(in crate::transport) fn serve(
         answered: Notify::new(),
         received_at: Cell::new(Instant::now()),
         is_reading: Cell::new(true),
-        end_reason: RefCell::new(peers.clients.refusal(peers, source).map(ClientEnd::Refused)),
+        end_reason: RefCell::new(peers.services.clients.refusal(peers, source).map(ClientEnd::Refused)),
         ended: Notify::new(),
     });
     match &*client.end_reason.borrow() {
         Some(ClientEnd::Refused(refusal)) => peers.refused_client(source, refusal),
         _ => {
             tracing::debug!(node = peers.me, client = number, "a client is connected");
-            peers.clients.connected.borrow_mut().insert(number, Rc::clone(&client));
+            peers.services.clients.connected.borrow_mut().insert(number, Rc::clone(&client));
         }
     }
     peers.tasks.spawn(client.run(Rc::clone(peers)));
@@ -316,7 +316,7 @@ impl ServedClient {
             ClientEnd::Refused(refusal) => refusal.reason.clone(),
             ClientEnd::Parting => "this node closes".to_owned(),
         };
-        let was_served = !matches!(end, ClientEnd::Parting) && peers.clients.remove(self.number);
+        let was_served = !matches!(end, ClientEnd::Parting) && peers.services.clients.remove(self.number);
         if was_served {
             tracing::debug!(node = peers.me, client = self.number, %reason, "a client has disconnected");
             peers.events.push(crate::transport::NetworkEvent::ClientLeft { connection: self.number }, 0);
@@ -332,7 +332,7 @@ impl ServedClient {
             let _ = timeout(peers.options.handshake_timeout, self.send_last_frames()).await;
         }
         if matches!(end, ClientEnd::Parting) {
-            peers.clients.remove(self.number);
+            peers.services.clients.remove(self.number);
         }
     }
 

@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 
-use socket2::SockRef;
 use tokio::io::AsyncReadExt;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;
@@ -12,6 +11,7 @@ use tokio::task::AbortHandle;
 
 use super::idle::IdleConnection;
 use super::peers::Peers;
+use super::socket_writer::SocketWriter;
 use super::traffic::Traffic;
 use crate::engine::NodeId;
 use crate::measures::Limit;
@@ -20,15 +20,11 @@ use crate::transport::handshake::{decode_refusal, encode_refusal, Hello, Refusal
 use crate::transport::snapshots::frames::DIAL_REQUEST;
 use crate::transport::snapshots::receiver;
 use crate::transport::tls::session::TlsSession;
-use crate::transport::wire::backlog::Backlog;
 use crate::transport::wire::read_buffer::ReadBuffer;
 use crate::transport::wire::{self, FrameKind, Header, WireError};
 
 /// The initial and minimal size of the read buffer.
 const READ_BYTES_MIN: usize = 64 << 10;
-
-/// A writer task yields after this many bytes.
-const WRITE_SLICE_BYTES: usize = 256 << 10;
 
 /// Why a connection ends.
 #[derive(Clone, Debug)]
@@ -54,15 +50,12 @@ pub(in crate::transport) struct Connection {
     pub hello: Rc<Hello>,
     /// Whether this node dialled.
     pub dialled: bool,
-    write: OwnedWriteHalf,
+    writer: SocketWriter,
     /// Encrypts the connection, if there is TLS.
     session: Option<RefCell<TlsSession>>,
-    backlog: RefCell<Backlog>,
     traffic: Rc<Traffic>,
     /// Detects that nothing arrives any more.
     pub idle: IdleConnection,
-    /// Wakes the writer task when there is a backlog.
-    has_backlog: Notify,
     open: Cell<bool>,
     has_sent_goodbye: Cell<bool>,
     closing: Notify,
@@ -86,11 +79,9 @@ impl Connection {
             idle: IdleConnection::new(hello.speaks_every_ms),
             hello: Rc::new(hello),
             dialled,
-            write,
+            writer: SocketWriter::new(write),
             session: session.map(RefCell::new),
-            backlog: RefCell::default(),
             traffic,
-            has_backlog: Notify::new(),
             open: Cell::new(true),
             has_sent_goodbye: Cell::new(false),
             closing: Notify::new(),
@@ -118,7 +109,7 @@ impl Connection {
         }
         // The aborted tasks drop the socket only when the runtime gets to them, but the peer should know now. This
         // fails if the peer has closed first.
-        let _ = SockRef::from(self.write.as_ref()).shutdown(std::net::Shutdown::Both);
+        let _ = self.writer.shut_down();
         self.closing.notify_waiters();
         true
     }
@@ -141,7 +132,7 @@ impl Connection {
 
     /// Bytes that the socket has not taken yet.
     pub fn unsent_bytes(&self) -> usize {
-        self.backlog.borrow().bytes()
+        self.writer.unsent_bytes()
     }
 
     /// Writes what the socket takes of `buffer` without waiting. The writer task gets the rest. `buffer` is empty
@@ -154,67 +145,13 @@ impl Connection {
             session.borrow_mut().seal(buffer).map_err(|error| format!("encrypting for it failed: {error}"))?;
         }
         self.traffic.send(buffer.len());
-        let mut backlog = self.backlog.borrow_mut();
-        let mut written = 0;
-        if backlog.is_empty() {
-            while let Some(rest) = buffer.get(written..).filter(|rest| !rest.is_empty()) {
-                match self.write.try_write(rest) {
-                    Ok(0) => return Err("the socket takes no more data".to_owned()),
-                    Ok(count) => written += count,
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Err(error) => return Err(format!("writing to it failed: {error}")),
-                }
-            }
-        }
-        if written == buffer.len() {
-            buffer.clear();
-            return Ok(());
-        }
-        backlog.push(buffer, written);
-        if backlog.bytes() > backlog_bytes_max {
-            return Err(format!(
-                "{} bytes are unsent where at most {backlog_bytes_max} may be: the peer or the network is too slow",
-                backlog.bytes()
-            ));
-        }
-        self.has_backlog.notify_one();
-        Ok(())
+        self.writer.write(buffer, backlog_bytes_max)
     }
 
     /// The writer task: writes what [`Connection::send`] could not.
     pub async fn run_writer(self: Rc<Self>, peers: Rc<Peers>) {
-        let error = loop {
-            self.has_backlog.notified().await;
-            if let Err(error) = self.write_backlog().await {
-                break error;
-            }
-        };
+        let error = self.writer.run().await;
         peers.close(&self, format!("writing to it failed: {error}").into());
-    }
-
-    async fn write_backlog(&self) -> io::Result<()> {
-        loop {
-            let result = {
-                let backlog = self.backlog.borrow();
-                let front = backlog.front();
-                if front.is_empty() {
-                    return Ok(());
-                }
-                self.write.try_write(front.get(..WRITE_SLICE_BYTES).unwrap_or(front))
-            };
-            match result {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => {
-                    self.backlog.borrow_mut().advance(count);
-                    // The driver runs on the same thread, and must get its turn even if the receiver is fast.
-                    tokio::task::yield_now().await;
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.write.writable().await?,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
     }
 
     /// The reader task: turns received frames into events.

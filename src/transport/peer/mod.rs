@@ -5,7 +5,7 @@
 //! | `peers` | the state of all peers, which all tasks of the network share |
 //! | [`addresses`] | the known addresses of a peer |
 //! | `dialer` | keeps a connection to each peer |
-//! | `connection` | the reader and writer of each connection |
+//! | `connection`, `socket_writer` | the reader and writer of each connection |
 //! | [`batch`] | the frames that the driver sends to one peer in one round of its loop |
 //! | `idle` | keepalive: closes connections on which nothing arrives any more |
 //! | `ended` | whether a peer's process has ended, or only its connection |
@@ -18,4 +18,5 @@ pub(super) mod dialer;
 pub(super) mod ended;
 pub(super) mod idle;
 pub(super) mod peers;
+mod socket_writer;
 pub mod traffic;

@@ -42,9 +42,7 @@ pub(in crate::transport) struct Peers {
     pub options: NetworkOptions,
     pub events: Events,
     pub limits: Limits,
-    pub snapshots: SnapshotTransfers,
-    pub tools: Tools,
-    pub clients: ServedClients,
+    pub(in crate::transport) services: Services,
     pub tasks: Tasks,
     pub log_limits: LogLimits,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
@@ -52,6 +50,13 @@ pub(in crate::transport) struct Peers {
     last_number: Cell<u64>,
     reach: Cell<Reach>,
     closing: Cell<bool>,
+}
+
+/// The state of the other protocols on the node's port.
+pub(in crate::transport) struct Services {
+    pub snapshots: SnapshotTransfers,
+    pub tools: Tools,
+    pub clients: ServedClients,
 }
 
 /// Whether peers can reach this node by dialling.
@@ -128,9 +133,11 @@ impl Peers {
         Self {
             me,
             gate,
-            snapshots: SnapshotTransfers::new(store, &options),
-            tools: Tools::default(),
-            clients: ServedClients::default(),
+            services: Services {
+                snapshots: SnapshotTransfers::new(store, &options),
+                tools: Tools::default(),
+                clients: ServedClients::default(),
+            },
             tasks: Tasks::default(),
             log_limits: LogLimits::default(),
             options,
@@ -421,7 +428,7 @@ impl Peers {
 
     /// Removes `id` and closes its connections.
     pub fn remove(&self, id: NodeId) {
-        self.snapshots.forget(self, id, "the peer was removed");
+        self.services.snapshots.forget(self, id, "the peer was removed");
         let connections: Vec<_> = {
             let mut peers = self.peers.borrow_mut();
             let Some(peer) = peers.get_mut(&id) else { return };
@@ -464,7 +471,7 @@ impl Peers {
         let peers = self.peers.borrow();
         let Some(peer) = peers.get(&id) else { return PeerTraffic::default() };
         let (sent_bytes, received_bytes) = peer.traffic.bytes();
-        let (sending, receiving) = (self.snapshots.sending(id), self.snapshots.receiving(id));
+        let (sending, receiving) = (self.services.snapshots.sending(id), self.services.snapshots.receiving(id));
         let epoch_ns = peer.traffic.epoch_ns();
         PeerTraffic { connections: peer.connects, sent_bytes, received_bytes, sending, receiving, epoch_ns }
     }
@@ -505,7 +512,7 @@ impl Peers {
     /// Stops dialling, sends Goodbye on every connection and waits until the peers have closed them.
     pub async fn disconnect(&self) {
         self.closing.set(true);
-        self.snapshots.end_all(self);
+        self.services.snapshots.end_all(self);
         let ids: Vec<_> = self.peers.borrow().keys().copied().collect();
         for id in ids {
             self.flush(id);
@@ -517,8 +524,8 @@ impl Peers {
         while let Some(connection) = self.send_goodbye() {
             connection.closed().await;
         }
-        self.clients.disconnect(self).await;
-        self.tools.disconnect().await;
+        self.services.clients.disconnect(self).await;
+        self.services.tools.disconnect().await;
     }
 
     /// Sends Goodbye on all open connections. Returns one of them.
@@ -536,7 +543,7 @@ impl Peers {
         for id in ids {
             self.flush(id);
         }
-        self.clients.stop(self);
+        self.services.clients.stop(self);
         for peer in std::mem::take(&mut *self.peers.borrow_mut()).values() {
             peer.connections().for_each(|connection| {
                 connection.close();

@@ -29,13 +29,13 @@ use crate::transport::wire::{size_of_message, FrameKind, Header, WireError, HEAD
 
 /// Dials `sender`, which has a snapshot for this node and may not be able to dial it.
 pub(in crate::transport) fn dial_sender(peers: &Rc<Peers>, sender: NodeId) {
-    if peers.is_closing() || !peers.snapshots.begin_reverse_dial(sender) {
+    if peers.is_closing() || !peers.services.snapshots.begin_reverse_dial(sender) {
         return;
     }
     let here = Rc::clone(peers);
     peers.tasks.spawn(async move {
         let reached = dialer::reach(&here, sender, Role::Snapshot).await;
-        here.snapshots.end_reverse_dial(sender);
+        here.services.snapshots.end_reverse_dial(sender);
         match reached {
             Ok((_, handshake, stream)) => receive(&here, handshake, stream, true),
             Err(failures) => {
@@ -61,12 +61,12 @@ fn receive(peers: &Rc<Peers>, handshake: Handshake, stream: MaybeTlsStream, is_r
     if peers.is_closing() || configure(stream.socket(), peers.options.silence_timeout).is_err() {
         return;
     }
-    let (number, from) = (peers.snapshots.next_number(), handshake.hello.from);
+    let (number, from) = (peers.services.snapshots.next_number(), handshake.hello.from);
     let (shared_peers, version, body) = (Rc::clone(peers), handshake.version, Vec::new());
     let receiver = Receiver { peers: shared_peers, number, from, version, is_reverse, stream, body };
     // The new task does not run before this one yields, so it is in the list before it ends.
     if let Some(task) = peers.tasks.spawn(receiver.run()) {
-        peers.snapshots.admit(from, number, task, peers.options.inbound_per_peer_max);
+        peers.services.snapshots.admit(from, number, task, peers.options.inbound_per_peer_max);
     }
 }
 
@@ -135,11 +135,11 @@ impl Receiver {
                     peer,
                     "dialled node {peer} for its snapshot, but it ended the connection: {reason}"
                 );
-                return self.peers.snapshots.left(self.number);
+                return self.peers.services.snapshots.left(self.number);
             }
             Err(end) => Err(end),
         };
-        self.peers.snapshots.stop_receiving(self.number);
+        self.peers.services.snapshots.stop_receiving(self.number);
         match ended {
             Ok(()) => {}
             Err(TransferEnd::Broken(reason)) => {
@@ -154,7 +154,7 @@ impl Receiver {
                 send_refusal(&mut self.stream, &refusal).await;
             }
         }
-        self.peers.snapshots.left(self.number);
+        self.peers.services.snapshots.left(self.number);
     }
 
     async fn open(&mut self) -> Result<Opening, TransferEnd> {
@@ -173,19 +173,19 @@ impl Receiver {
     /// Passes a reverse connection to the task that sends a snapshot to the peer.
     async fn hand_over(self) {
         let Self { peers, number, from, version, stream, .. } = self;
-        if let Some(mut stream) = peers.snapshots.take_reverse_connection(from, (version, stream)) {
+        if let Some(mut stream) = peers.services.snapshots.take_reverse_connection(from, (version, stream)) {
             let reason = format!("node {} has no snapshot for node {from} any more", peers.me);
             send_refusal(&mut stream, &Refusal::new(RefusalCode::Snapshot, reason)).await;
         }
-        peers.snapshots.left(number);
+        peers.services.snapshots.left(number);
     }
 
     async fn receive(&mut self, group: GroupId) -> Result<(), TransferEnd> {
         let Announced { message, name } = decode_begin(group, &self.body)?;
         self.check(&message, &name)?;
-        let lock = self.peers.snapshots.begin(self.number, self.from, group, message.term)?;
+        let lock = self.peers.services.snapshots.begin(self.number, self.from, group, message.term)?;
         let lock = self.while_waiting(group, lock.lock_owned()).await?;
-        let store = Arc::clone(&self.peers.snapshots.store);
+        let store = Arc::clone(&self.peers.services.snapshots.store);
         // If an earlier transfer has received the whole file, this checks it and makes it durable (rule D1).
         let open = self.on_disk(group, move || store.receive(&name).map(|receiver| Open { receiver, _lock: lock }));
         let open = open.await??;
@@ -223,7 +223,7 @@ impl Receiver {
         loop {
             let offset = open.receiver.offset();
             let progress = Progress { index: name.index, done_bytes: offset, total_bytes: bytes };
-            self.peers.snapshots.progressed(self.number, progress);
+            self.peers.services.snapshots.progressed(self.number, progress);
             self.write(&encode_offset(group, offset)).await?;
             if offset >= bytes {
                 break;

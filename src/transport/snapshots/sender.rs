@@ -35,7 +35,7 @@ pub(in crate::transport) async fn run(
     mut reverse_streams: mpsc::Receiver<VersionedStream>,
 ) {
     let group = file.name().group;
-    let _turn = if group == FIRST_GROUP { None } else { peers.snapshots.turn(to).await };
+    let _turn = if group == FIRST_GROUP { None } else { peers.services.snapshots.turn(to).await };
     let sender = Sender {
         to,
         group,
@@ -54,7 +54,7 @@ pub(in crate::transport) async fn run(
         outcome = sender.keep_trying(&mut reverse_streams) => outcome,
         reason = sender.no_progress() => Err(reason),
     };
-    sender.peers.snapshots.sent(&sender.peers, to, group, number, outcome);
+    sender.peers.services.snapshots.sent(&sender.peers, to, group, number, outcome);
 }
 
 /// Why a connection has not completed the transfer.
@@ -211,7 +211,8 @@ impl Sender {
     async fn pump(&self, write: &mut WriteHalf<MaybeTlsStream>, mut offset: u64) -> Failure {
         let (bytes, group) = (self.file.name().bytes, self.group);
         while offset < bytes {
-            let length = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(self.peers.snapshots.piece_bytes);
+            let length =
+                usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(self.peers.services.snapshots.piece_bytes);
             let file = Arc::clone(&self.file);
             let piece = self.peers.tasks.blocking(move || {
                 let piece = file.read_at(offset, length).map_err(|error| error.to_string())?;
@@ -226,7 +227,7 @@ impl Sender {
                 None => return Failure::Final("reading its file failed unexpectedly".into()),
             };
             let length = frame.len().saturating_sub(HEADER_LEN + PIECE_FRONT_LEN);
-            self.peers.snapshots.may_send(length).await;
+            self.peers.services.snapshots.may_send(length).await;
             if let Err(failure) = self.write(write, &frame).await {
                 return failure;
             }
