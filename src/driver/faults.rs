@@ -1,7 +1,8 @@
 //! Simulated faults, for tests of clusters whose nodes run in one process.
 //!
-//! All nodes of such a cluster share one [`InjectedFaults`]. Each node applies the faults to what it receives ([`Arrivals`]).
-//! So a partition behaves like a network that drops packets: connections stay open, and no node gets an error.
+//! All nodes of such a cluster share one [`InjectedFaults`]. Each node applies the faults to what it receives
+//! ([`Arrivals`]). So a partition behaves like a network that drops packets: connections stay open, and no node gets an
+//! error.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -2,9 +2,9 @@
 //!
 //! The application passes its pieces from any thread, and a thread of the capture writes them to the file
 //! ([`Captures::begin`]). The queue between them is bounded, so that a slow disk or a large state does not fill the
-//! memory. Each capture ends with exactly one [`CaptureOutcome`], which the driver collects: a durable file, or the reason of
-//! a failure. A capture fails if the application or the disk fails, if it is dropped, or if the node ends. The node
-//! itself continues in all cases but the last.
+//! memory. Each capture ends with exactly one [`CaptureOutcome`], which the driver collects: a durable file, or the
+//! reason of a failure. A capture fails if the application or the disk fails, if it is dropped, or if the node ends.
+//! The node itself continues in all cases but the last.
 
 use std::collections::VecDeque;
 use std::fmt;

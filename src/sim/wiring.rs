@@ -383,7 +383,8 @@ impl World {
         }
     }
 
-    /// All connections between two machines stay open but carry nothing any more. New ones work (`transport::peer::idle`).
+    /// All connections between two machines stay open but carry nothing any more. New ones work
+    /// (`transport::peer::idle`).
     pub(super) fn stall_connections(&mut self, one: MachineId, other: MachineId) {
         for id in self.wires.between(one, other) {
             if let Some(connection) = self.wires.connections.get_mut(&id) {

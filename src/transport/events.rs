@@ -46,8 +46,8 @@ pub enum NetworkEvent {
         /// Whether the peer has closed the connection with a Goodbye frame.
         clean: bool,
     },
-    /// The peer's process has ended, and not only its connections: [`super::peer::ended`]. Reported after [`Self::Down`], and
-    /// before [`Self::Up`] for a later start of the peer.
+    /// The peer's process has ended, and not only its connections: [`super::peer::ended`]. Reported after
+    /// [`Self::Down`], and before [`Self::Up`] for a later start of the peer.
     Ended {
         /// The peer.
         peer: NodeId,

@@ -23,9 +23,9 @@
 //!
 //! The whole network of a node runs on the driver's thread: every task is a local task, and nothing is locked.
 //!
-//! Messages need no tasks of their own. The driver encodes them into the [`peer::batch::FrameBatch`] of each peer. At the end
-//! of the driver's round, [`Network::flush`] writes each batch directly to a socket. If the socket would block, the
-//! connection's writer task writes the rest. So each connection is one ordered stream.
+//! Messages need no tasks of their own. The driver encodes them into the [`peer::batch::FrameBatch`] of each peer. At
+//! the end of the driver's round, [`Network::flush`] writes each batch directly to a socket. If the socket would block,
+//! the connection's writer task writes the rest. So each connection is one ordered stream.
 
 pub mod admin;
 pub mod client;

@@ -185,8 +185,8 @@ impl Network {
         self.peers.services.snapshots.send(&self.peers, to, group, message, file);
     }
 
-    /// Answers a request of an operator's tool ([`NetworkEvent::Asked`](super::NetworkEvent::Asked)). Does nothing if the tool has
-    /// disconnected.
+    /// Answers a request of an operator's tool ([`NetworkEvent::Asked`](super::NetworkEvent::Asked)). Does nothing if
+    /// the tool has disconnected.
     pub fn answer(&self, connection: u64, response: &Response) {
         self.peers.services.tools.answer(connection, response);
     }
@@ -209,8 +209,8 @@ impl Network {
         self.client_listener = self.peers.tasks.spawn(socket::run(Rc::clone(&self.peers), socket));
     }
 
-    /// Adds an answer to this round's frames for a client ([`NetworkEvent::Client`](super::NetworkEvent::Client)). Does nothing if
-    /// the client has disconnected.
+    /// Adds an answer to this round's frames for a client ([`NetworkEvent::Client`](super::NetworkEvent::Client)). Does
+    /// nothing if the client has disconnected.
     pub fn send_to_client(&self, connection: u64, answer: Reply<'_>) {
         self.peers.services.clients.add_answer(connection, answer);
     }

@@ -37,8 +37,8 @@ pub struct NetworkOptions {
     pub stable_after: Duration,
     /// A node counts as out of reach if it has dialled peers successfully, but no peer has dialled it for this long.
     pub out_of_reach_after: Duration,
-    /// A connection is closed if the other machine has acknowledged nothing for this long. [`super::peer::idle`] detects a
-    /// silent process.
+    /// A connection is closed if the other machine has acknowledged nothing for this long. [`super::peer::idle`]
+    /// detects a silent process.
     pub silence_timeout: Duration,
     /// The node sends at least one frame in each interval of this length on each connection to a peer.
     pub speaks_every: Duration,

@@ -28,8 +28,8 @@ struct WireCoordinationAction {
     is_done: bool,
 }
 
-/// Fields that later builds have added to [`WireCoordinationAction`], in the same bytes. They are decoded separately. Older builds
-/// ignore them, so an invalid value must not make the action invalid: replicas of two builds would differ.
+/// Fields that later builds have added to [`WireCoordinationAction`], in the same bytes. They are decoded separately.
+/// Older builds ignore them, so an invalid value must not make the action invalid: replicas of two builds would differ.
 #[derive(Clone, PartialEq, Message)]
 struct WireAddition {
     #[prost(uint64, tag = "9")]

@@ -119,8 +119,8 @@ impl Engine {
             || (self.writes.snapshot.is_some() && !mutants::on(Mutant::CampaignDuringInstall))
     }
 
-    /// The process of this peer has ended (`transport::peer::ended`). If the peer led, this node forgets its leader and soon
-    /// starts a pre-vote. Returns whether the peer led.
+    /// The process of this peer has ended (`transport::peer::ended`). If the peer led, this node forgets its leader and
+    /// soon starts a pre-vote. Returns whether the peer led.
     ///
     /// Term and vote stay, so safety does not depend on whether the process has really ended. Nodes that still receive
     /// heartbeats refuse the pre-vote, so a mistaken node deposes no leader.

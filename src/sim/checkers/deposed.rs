@@ -1,5 +1,5 @@
-//! A leader that runs and is soon reachable again is not deposed (`transport::peer::ended`): broken connections, proxies that
-//! close connections, and short pauses of the leader cause no election.
+//! A leader that runs and is soon reachable again is not deposed (`transport::peer::ended`): broken connections,
+//! proxies that close connections, and short pauses of the leader cause no election.
 
 use super::{Checker, Scene, Verdict};
 use crate::sim::event::MachineEvent;

@@ -85,8 +85,9 @@ impl Fingerprint {
     }
 }
 
-/// Reads a data directory. A running node may have it open: then the view is valid only if [`DirectoryView::still_holds`]
-/// returns true after the view was used, and shows a recent moment. Otherwise files were created or deleted meanwhile.
+/// Reads a data directory. A running node may have it open: then the view is valid only if
+/// [`DirectoryView::still_holds`] returns true after the view was used, and shows a recent moment. Otherwise files were
+/// created or deleted meanwhile.
 ///
 /// # Errors
 ///

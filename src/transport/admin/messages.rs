@@ -87,7 +87,8 @@ pub enum AdminAsk {
     /// Return a piece of that snapshot's file, from this offset on.
     #[prost(uint64, tag = "22")]
     Piece(u64),
-    /// The same as [`AdminAsk::Backup`] for a group besides the first one. Any node that has a copy of the group can be asked.
+    /// The same as [`AdminAsk::Backup`] for a group besides the first one. Any node that has a copy of the group can be
+    /// asked.
     #[prost(message, tag = "23")]
     GroupBackup(GroupBackup),
     /// Return a piece of a group's snapshot. A node keeps the last files of a connection open.

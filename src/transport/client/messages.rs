@@ -125,8 +125,8 @@ pub enum ClientAsk<'a> {
         /// The query.
         payload: &'a [u8],
     },
-    /// The holders of locks: [`crate::transport::admin::messages::LockList`] in Protobuf. Only for hosts whose status says
-    /// that they support it.
+    /// The holders of locks: [`crate::transport::admin::messages::LockList`] in Protobuf. Only for hosts whose status
+    /// says that they support it.
     Locks {
         /// The most holders to return.
         most: u64,
@@ -198,8 +198,8 @@ pub enum Reply<'a> {
         /// For people: the reason, and what to do.
         reason: &'a str,
     },
-    /// The last index that the host's application has applied. After a [`ClientRequest::Follow`], the host sends it when it
-    /// has changed: at most once in a round, and after all outcomes up to that index.
+    /// The last index that the host's application has applied. After a [`ClientRequest::Follow`], the host sends it
+    /// when it has changed: at most once in a round, and after all outcomes up to that index.
     Applied(u64),
     /// The leader. The host sends it after [`Reply::Open`], and when it changes.
     Leadership {

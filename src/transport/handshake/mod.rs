@@ -83,8 +83,8 @@ pub struct Hello {
     pub formation: Vec<u8>,
     /// What its disk contained when it started (rule S2).
     pub held: DurableState,
-    /// The sender sends at least one frame in each interval of this length ([`super::peer::idle`]). Older builds have 0, and
-    /// send no keepalive frames.
+    /// The sender sends at least one frame in each interval of this length ([`super::peer::idle`]). Older builds have
+    /// 0, and send no keepalive frames.
     pub speaks_every_ms: u32,
     /// The longest command that it accepts as the leader; 0 if unknown.
     pub max_entry_bytes: u64,

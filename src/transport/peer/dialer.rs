@@ -147,7 +147,8 @@ async fn dial(peers: &Rc<Peers>, peer: NodeId) -> Result<(), Failures> {
 }
 
 /// Dials `peer` again immediately, at the endpoint where it was connected until now. If the peer's process has ended,
-/// the driver learns it soon in this way ([`crate::transport::peer::ended`]). Returns whether there is a new connection.
+/// the driver learns it soon in this way ([`crate::transport::peer::ended`]). Returns whether there is a new
+/// connection.
 async fn dial_again(peers: &Rc<Peers>, peer: NodeId) -> bool {
     for _ in 0..RECONNECT_ATTEMPTS {
         let Some((address, endpoint)) = peers.last_endpoint(peer) else { return false };

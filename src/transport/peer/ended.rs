@@ -1,8 +1,8 @@
 //! Detects that a peer's process has ended, and not only its connection.
 //!
 //! Connections end for many reasons: a broken link, a proxy that closes them, a slow machine.
-//! [`NetworkEvent::Ended`](crate::transport::NetworkEvent::Ended) reports that the process has ended if no connection to it is left and one of
-//! these holds:
+//! [`NetworkEvent::Ended`](crate::transport::NetworkEvent::Ended) reports that the process has ended if no connection
+//! to it is left and one of these holds:
 //!
 //! - The peer has sent Goodbye, the frame with which a closing node ends its connections.
 //! - A later start of the same peer was admitted.

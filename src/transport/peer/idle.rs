@@ -2,9 +2,9 @@
 //!
 //! TCP detects a machine that is gone. It does not detect a suspended process, or a proxy, tunnel or sidecar that has
 //! stopped forwarding: their kernels still acknowledge data. So each node sends a frame on each connection to a peer in
-//! each interval of [`NetworkOptions::speaks_every`](crate::transport::NetworkOptions::speaks_every), whichever end dialled, and announces that
-//! interval in its [`Hello`](crate::transport::Hello). A connection on which nothing arrives for [`ROUNDS_MAX`] intervals is
-//! closed, and the dialer makes a new one.
+//! each interval of [`NetworkOptions::speaks_every`](crate::transport::NetworkOptions::speaks_every), whichever end
+//! dialled, and announces that interval in its [`Hello`](crate::transport::Hello). A connection on which nothing
+//! arrives for [`ROUNDS_MAX`] intervals is closed, and the dialer makes a new one.
 //!
 //! The frame contains the sender's wall clock, so that nodes can compare their clocks
 //! ([`PeerTraffic::epoch_ns`](super::traffic::PeerTraffic::epoch_ns)).

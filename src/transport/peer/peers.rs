@@ -1,4 +1,5 @@
-//! The peers, their connections and addresses: the state that [`Network`](crate::transport::Network) and its tasks share.
+//! The peers, their connections and addresses: the state that [`Network`](crate::transport::Network) and its tasks
+//! share.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
