@@ -13,9 +13,10 @@
 
 Start reading at `_node`: `Node` checks its arguments with `_config`, binds its address and gets its id with `_start`,
 and passes everything else to the core, which is the class `Core` of the extension module `_core`. `_calls` has the
-methods that `Node` shares with `Client`. `_pacing`, `_leadership`, `_changes`, `_status` and `_metrics` turn the core's
-futures and figures into the results of these methods. The core calls `_state_machine`, which also compares the state
-with that of other nodes, `_snapshots`, and `_outcomes`, which encodes results for clients.
+methods that `Node` shares with `Client`. `_entries`, `_leadership`, `_changes`, `_status` and `_metrics` turn the
+core's futures and figures into the results of these methods, and `_pacing` keeps them from blocking the event loop. The
+core calls `_state_machine`, which also compares the state with that of other nodes, `_snapshots`, and `_outcomes`,
+which encodes results for clients.
 
 From the first release on, a public class must stay in its module, because pickles name the module.
 

@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Generic, Literal, Self, TypeVar, overload
 from . import _core
 from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, seconds_of
 from ._core import Core
+from ._entries import Commits, Data, as_items, key_block, propose_slices, wait_for_room
 from ._errors import (
     ConfigError,
     FatalError,
@@ -32,18 +33,7 @@ from ._errors import (
 from ._leadership import Leadership, LeadershipChanges, Leading, leader_known_to
 from ._metrics import LockMetrics, Metrics
 from ._metrics import from_core as metrics_from_core
-from ._pacing import (
-    Commits,
-    Data,
-    as_items,
-    key_block,
-    paced_calls,
-    paced_iterator,
-    paces_itself,
-    pause_after_refusals,
-    propose_slices,
-    wait_for_room,
-)
+from ._pacing import paced_calls, paced_iterator, paces_itself, pause_after_refusals
 from ._state_machine import StateMachine
 from ._status import Status, from_core, why_no_leader
 from .coordination._holders import (

@@ -12,11 +12,12 @@ from . import _core, _outcomes
 from ._calls import Calls, wait_uninterrupted
 from ._config import Config, check_cluster, check_socket_path, check_timeout, parse_address
 from ._core import Entry
+from ._entries import APPLICATION
 from ._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, shown
 from ._metrics import Metrics
-from ._pacing import APPLICATION, paced_calls
+from ._pacing import paced_calls
 from .coordination._holders import check_seconds
-from .objects._caller import Remote
+from .objects._remote import Remote
 from .objects._replicated import Replicated
 
 __all__ = ["Client", "Reader", "ask_host", "connect"]

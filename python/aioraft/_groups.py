@@ -33,8 +33,8 @@ from ._metrics import GroupMetrics
 from ._pacing import Slices, paced_calls
 from ._state_machine import ComparedMachine, StateMachine, _overrides, claim, has_batch, has_snapshot, is_claimed
 from ._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
-from .objects._caller import Remote
 from .objects._objects import Objects
+from .objects._remote import Remote
 from .objects._replicated import UNATTACHED, Replicated
 
 if TYPE_CHECKING:

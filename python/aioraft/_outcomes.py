@@ -16,8 +16,8 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from . import _errors
+from ._entries import APPLICATION
 from ._errors import ApplyError, ConfigError, RemoteError
-from ._pacing import APPLICATION
 
 if TYPE_CHECKING:
     from ._state_machine import StateMachine

@@ -1,4 +1,4 @@
-"""Paces calls: they wait for room, work in slices, pause if they keep failing, and end when cancelled or timed out.
+"""Paces calls: they work in slices, pause if they keep failing, and end when cancelled or timed out.
 
 Programs often retry at once, whatever the error: `while True: try: ... except Exception: pass`. A stopped node refuses
 calls without waiting, so such a loop would never return control to the event loop. Therefore, once the calls of a task
@@ -11,52 +11,29 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import functools
-import hashlib
 import inspect
 import itertools
 import logging
-import math
 import sys
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 from weakref import WeakKeyDictionary
 
-from ._errors import (
-    FatalError,
-    NodeClosedError,
-    ProposalTimeoutError,
-    ProposalTooLargeError,
-    RaftError,
-    ReentrantCallError,
-    kind_of,
-    shown,
-)
-
 if TYPE_CHECKING:
-    from ._core import Core, Entry
+    pass
 
 __all__ = [
-    "APPLICATION",
-    "NOTE",
-    "OBJECT",
-    "TIME",
     "Body",
-    "Commits",
-    "Data",
     "Deadline",
     "Slices",
-    "as_items",
-    "key_block",
     "paced_call",
     "paced_calls",
     "paced_iterator",
     "paces_itself",
     "pause_after_refusals",
-    "propose_slices",
     "refuse",
-    "wait_for_room",
 ]
 
 _log: Final = logging.getLogger("aioraft.locks")
@@ -338,197 +315,3 @@ class Deadline:
         if self.timeout is None:
             return None
         return max(0.0, self.timeout - (asyncio.get_running_loop().time() - self.began))
-
-
-Data: TypeAlias = bytes | bytearray | memoryview
-"""What can be proposed. The call copies it."""
-
-APPLICATION: Final = 1
-"""The kind of an entry that `Node.propose` has written."""
-OBJECT: Final = 4
-"""The kind of an entry that holds a command of a replicated object."""
-TIME: Final = 5
-"""The kind of an entry that advances replicated time."""
-NOTE: Final = TIME
-"""The same kind, for an entry with data: a note from one node to all others."""
-
-# A long list is proposed in slices, so that the limits on pending proposals also hold within one call.
-_SLICE_ITEMS = 1024
-_SLICE_BYTES = 1024 * 1024
-
-
-def key_block(key: str, lifetime: float) -> bytes:
-    """Return what an entry has before its command: a digest of `key`, and how long the cluster remembers it.
-
-    Raises TypeError. If two keys had the same digest, the second command would be lost; 128 bits exclude that.
-    """
-    if not isinstance(key, str):
-        raise TypeError(f"key = {shown(key)}: it must be a string, such as an order's number; nothing was proposed")
-    digest = hashlib.blake2b(key.encode("utf-8", "surrogatepass"), digest_size=16).digest()
-    return digest + round(lifetime * 1e9).to_bytes(8, "little")
-
-
-def as_items(items: Iterable[Data]) -> list[Data]:
-    """Return `items` as a list; raises TypeError, naming the item, if one of them is not bytes."""
-    if isinstance(items, (str, bytes, bytearray, memoryview)) or not isinstance(items, Iterable):
-        raise TypeError(
-            f"propose_many(items = {kind_of(items)}): it takes several commands, such as [b'one', b'two']; "
-            "propose() takes a single one"
-        )
-    listed = list(items)
-    for place, item in enumerate(listed):
-        if not isinstance(item, (bytes, bytearray, memoryview)):
-            raise TypeError(
-                f"propose_many: items[{place}] is {kind_of(item)}, not bytes, a bytearray or a memoryview: "
-                "encode it first, such as with str.encode or json.dumps(...).encode(); nothing was proposed"
-            )
-    return listed
-
-
-async def wait_for_room(core: Core, timeout: float | None) -> float | None:
-    """Wait until there is room for a proposal; return what is left of `timeout`."""
-    loop = asyncio.get_running_loop()
-    start = loop.time()
-    try:
-        async with asyncio.timeout(timeout):
-            while core.full:
-                await core.wait_room()
-    except TimeoutError as error:
-        raise ProposalTimeoutError(
-            f"the proposal waited {timeout} s for room and was not sent: more is proposed than the cluster commits; "
-            "propose less at once, or raise Config.max_pending_proposals or max_pending_bytes"
-        ) from error
-    return None if timeout is None else max(0.0, timeout - (loop.time() - start))
-
-
-async def propose_slices(core: Core, items: list[Data], timeout: float | None, max_entry_bytes: int) -> list[Any]:
-    """Propose `items`, and wait for room where necessary; return a result or exception for each."""
-    slices = _slices(items, max_entry_bytes)
-    loop = asyncio.get_running_loop()
-    end = math.inf if timeout is None else loop.time() + timeout
-    sent: list[asyncio.Future[list[Any]]] = []
-    unsent: list[RaftError] = []
-    try:
-        for part in slices:
-            if unsent:
-                unsent += unsent[:1] * len(part)
-                continue
-            left = None if timeout is None else max(0.0, end - loop.time())
-            try:
-                if core.full:
-                    left = await wait_for_room(core, left)
-                sent.append(core.propose_many(part, left))
-            except (ProposalTimeoutError, NodeClosedError, FatalError) as error:
-                if not sent:
-                    raise
-                unsent += [error] * len(part)
-        results: list[Any] = []
-        for future in sent:
-            results += await future
-        return results + unsent
-    finally:
-        for future in sent:
-            future.cancel()  # changes nothing unless this call was cancelled
-
-
-def _slices(items: list[Data], max_entry_bytes: int) -> list[list[Data]]:
-    if len(items) <= _SLICE_ITEMS and sum(map(len, items)) <= _SLICE_BYTES:
-        return [items] if items else []
-    # The core refuses a slice as a whole. All items are checked first, so that the whole call can be refused.
-    sizes = [memoryview(item).nbytes for item in items]
-    if max(sizes) > max_entry_bytes:
-        raise ProposalTooLargeError(
-            f"an item has {max(sizes)} bytes, and Config.max_entry_bytes = {max_entry_bytes}: nothing was proposed; "
-            "split it, or raise the limit on all nodes"
-        )
-    slices: list[list[Data]] = [[]]
-    slice_bytes = 0
-    for item, size in zip(items, sizes, strict=True):
-        if len(slices[-1]) >= _SLICE_ITEMS or slice_bytes >= _SLICE_BYTES:
-            slices.append([])
-            slice_bytes = 0
-        slices[-1].append(item)
-        slice_bytes += size
-    return slices
-
-
-_READ_BYTES = 256 * 1024
-
-
-class Commits(AsyncIterator["Entry"]):
-    """Iterates over the entries that this node has applied, in the order of the log. Made by `Node.commits`.
-
-    It is a cursor into the log, not a queue. So a reader that pauses costs nothing, and after a cancelled wait (also by
-    `asyncio.timeout`) the iteration can continue without a gap.
-
-    The iteration ends when the node is closed. It raises `FatalError` if the node stops by itself, and `Compacted` if
-    the log no longer has the next entries. Only one task may iterate at a time.
-    """
-
-    def __init__(self, core: Core, after: int) -> None:
-        self._core = core
-        self._through = after  # everything up to here was returned, or is in _buffer
-        self._position = after
-        self._buffer: list[Entry] = []  # reversed: the next one is at the end
-        self._reading = False
-
-    @property
-    def position(self) -> int:
-        """The index of the last entry returned: `commits(after=position)` continues after it."""
-        return self._position
-
-    def __aiter__(self) -> Commits:
-        """Return self: a second loop continues where the first one ended."""
-        return self
-
-    async def __anext__(self) -> Entry:
-        """Return the next entry, waiting until it is applied."""
-        while not self._buffer:
-            self._buffer = await self._fetch()
-            self._buffer.reverse()
-        entry = self._buffer.pop()
-        self._position = entry.index if self._buffer else self._through
-        return entry
-
-    def batches(self) -> AsyncIterator[list[Entry]]:
-        """Iterate over the same entries in lists, which are never empty, with the same cursor."""
-        return _Batches(self)
-
-    async def _next_batch(self) -> list[Entry]:
-        batch = self._buffer[::-1]
-        self._buffer = []
-        while not batch:
-            batch = await self._fetch()
-        self._position = self._through
-        return batch
-
-    @paced_call
-    async def _fetch(self) -> list[Entry]:
-        """Wait until entries after `_through` are applied, and read some. The result is empty if none has a command."""
-        if self._reading:
-            raise ReentrantCallError("two tasks read from the same commits() at once: make one for each")
-        self._reading = True
-        try:
-            if self._core.applied <= self._through:
-                await self._core.wait_applied(self._through)
-            entries, through = await self._core.read_applied(self._through, _READ_BYTES)
-        except NodeClosedError:
-            raise StopAsyncIteration from None
-        finally:
-            self._reading = False
-        # No await from here on, so that each entry is either returned or still after the cursor.
-        self._through = max(self._through, through)
-        return entries
-
-
-class _Batches(AsyncIterator[list["Entry"]]):
-    """The iterator of `Commits.batches`; a class, because a cancelled wait would end a generator."""
-
-    def __init__(self, commits: Commits) -> None:
-        self._commits = commits
-
-    def __aiter__(self) -> _Batches:
-        return self
-
-    async def __anext__(self) -> list[Entry]:
-        return await self._commits._next_batch()

@@ -5,6 +5,7 @@ from ._changes import AddLearner, Change, Demote, MemberInfo, MembershipChange, 
 from ._client import Client, connect
 from ._config import DEFAULT_TIMEOUT, TLS, Config, DefaultTimeout, Timeout
 from ._core import Entry
+from ._entries import Commits, Data
 from ._errors import (
     AppliedWithoutResultError,
     ApplyError,
@@ -50,7 +51,6 @@ from ._metrics import (
     SnapshotProgress,
 )
 from ._node import Node
-from ._pacing import Commits, Data
 from ._snapshots import SnapshotData
 from ._state_machine import StateMachine
 from ._status import GroupCounts, GroupInfo, GroupOrder, PeerState, PeerStatus, Role, Status

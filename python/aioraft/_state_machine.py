@@ -25,8 +25,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 from ._core import Entry
+from ._entries import APPLICATION, NOTE, OBJECT
 from ._errors import ConfigError, FatalError, NodeClosedError, shown
-from ._pacing import APPLICATION, NOTE, OBJECT
 from ._snapshots import SnapshotData
 
 if TYPE_CHECKING:

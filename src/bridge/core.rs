@@ -257,7 +257,7 @@ impl Core {
     /// Raises TypeError if `data` is not bytes, and `ProposalTooLargeError`. The future fails with
     /// `ProposalTimeoutError` or `NotCommittedError` (not committed), `OutcomeUnknownError` (it may be applied),
     /// `ApplyError` or `AppliedWithoutResultError` (it is applied). `kind` becomes `Entry.kind`. Of all commands with
-    /// the same `key`, which `aioraft._pacing` encodes, only the first is applied; the others fail with
+    /// the same `key`, which `aioraft._entries` encodes, only the first is applied; the others fail with
     /// `AppliedWithoutResultError`.
     #[pyo3(signature = (data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None))]
     fn propose<'py>(

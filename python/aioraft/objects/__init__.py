@@ -10,7 +10,7 @@ Needs the extra `objects`. docs/objects.md has the guarantees, and says how a cl
 
 Inside, `_objects` applies log entries: it finds the command that an entry names, and decodes the arguments (`_values`)
 by the types that the class declares (`_replicated`). It also takes and restores snapshots. `_caller` sends the calls of
-nodes and clients, in versions that all voters know; a client's node checks them first (`_admission`).
+a node, in versions that all voters know, and `_remote` those of a client.
 """
 
 from ._objects import Objects, ObjectsMismatch

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 from zlib import crc32
 
 from .._core import Entry
+from .._entries import OBJECT, TIME
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, kind_of, shown
-from .._pacing import OBJECT, TIME
 from .._snapshots import _CHUNK, SnapshotData, _as_bytes, _as_iterator, _is
 from .._state_machine import (
     LOCAL_ERRORS,
@@ -31,7 +31,8 @@ from .._state_machine import (
     has_batch,
     has_snapshot,
 )
-from ._caller import Admission, Caller, KnownCommands, Method, Methods
+from ._caller import Caller, KnownCommands, Method, Methods
+from ._remote import Admission
 from ._replicated import Replicated, check_objects, check_target
 from ._values import decoder, encoder, form, head, split, writer
 
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
     from .._groups import Group
     from .._node import Node
     from .._state_machine import StateMachine
-    from ._caller import Remote
+    from ._remote import Remote
 
 __all__ = [
     "Answers",

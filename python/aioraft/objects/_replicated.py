@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from .._calls import Calls
     from .._core import Core
     from ..sync import _names as blocking
-    from ._caller import Remote
+    from ._remote import Remote
 
 __all__ = [
     "UNATTACHED",

@@ -19,7 +19,7 @@ from .._errors import NodeClosedError
 from .._pacing import paced_call
 
 if TYPE_CHECKING:
-    from ._caller import Remote
+    from ._remote import Remote
     from ._replicated import Replicated
     from ._values import Table
 

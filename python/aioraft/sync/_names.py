@@ -28,13 +28,13 @@ from typing import (
     overload,
 )
 
-from .. import _calls, _client, _groups, _leadership, _node, _pacing, objects
+from .. import _calls, _client, _entries, _groups, _leadership, _node, objects
 from .._changes import ChangesMembers
 from .._config import DEFAULT_TIMEOUT, Config, Timeout
 from .._core import Entry
+from .._entries import Data
 from .._errors import ConfigError, NodeClosedError, RaftError, shown
 from .._node import _ById, _ByName, _Joining
-from .._pacing import Data
 from .._state_machine import StateMachine
 from ..coordination import Grant, _lock, _timer
 from ..objects._replicated import Replicated, fill_in
@@ -98,7 +98,7 @@ _ClientGroups = _groups.ClientGroups[Any]
 # What calls return
 
 
-class Commits(Steps[Entry], of=_pacing.Commits):
+class Commits(Steps[Entry], of=_entries.Commits):
     """As `aioraft.Commits`."""
 
     @property
@@ -108,7 +108,7 @@ class Commits(Steps[Entry], of=_pacing.Commits):
             return cast(int, self._arrived[0].index) - 1
         return cast(int, self._target(self._per_process.runner()).position)
 
-    batches = iterating(_pacing.Commits.batches)
+    batches = iterating(_entries.Commits.batches)
 
 
 class Tick(Bodies["Tick"], of=_timer.Tick):

@@ -25,7 +25,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from typing import Any, Final, TypeVar, cast
 
 from .._core import Entry
-from .._pacing import APPLICATION, OBJECT, TIME
+from .._entries import APPLICATION, OBJECT, TIME
 from .._snapshots import _as_bytes, _as_iterator
 from .._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot
 from ..objects._objects import Objects

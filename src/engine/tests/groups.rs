@@ -51,6 +51,20 @@ fn g3_followers_rest_with_their_leader_and_wake_it() {
 }
 
 #[test]
+fn g3_a_leader_that_rests_keeps_no_room_for_its_highest_load() {
+    let mut world = World::led_by(1, 3);
+    (0..1000).for_each(|token| world.propose(1, token, b"x"));
+    world.tick(3);
+    let room = |world: &mut World| world.machine(1).engine.raw.raft.raft_log.unstable.entries.capacity();
+    assert!(room(&mut world) > 0);
+    assert!(rests(&mut world, 1));
+    assert_eq!(room(&mut world), 0);
+    world.propose(1, 1000, b"x");
+    world.tick(3);
+    assert_eq!(world.agreed().len(), 1001);
+}
+
+#[test]
 fn g3_answers_to_earlier_heartbeats_do_not_wake_the_leader() {
     let mut world = World::led_by(1, 3);
     world.propose(2, 10, b"x");

@@ -77,6 +77,50 @@ async def test_what_would_stop_the_nodes_does_not_enter_the_log(cluster: Cluster
     assert await Counter.on(cluster.nodes[0], "hits").value() == 0
 
 
+async def test_concurrent_commands_share_a_question(cluster: Cluster[Any]) -> None:
+    async with connect(cluster) as client:
+        hits = Counter.on(client, "hits")
+        await hits.add(0)  # every voter has reported its commands
+        before = client.metrics().reads.answered
+        assert sorted(await asyncio.gather(*(hits.add() for _ in range(100)))) == list(range(1, 101))
+        assert client.metrics().reads.answered == before + 1
+
+
+async def test_of_concurrent_commands_only_those_fail_that_would_stop_the_nodes(cluster: Cluster[Any]) -> None:
+    async with connect(cluster) as client:
+        prices, nothing = Dict[Any].on(client, "prices"), Counter.on(client, "nothing")
+        await prices.put("nut", Price(1))
+        for mistaken, error in [(prices.put("bolt", "cheap"), TypeError), (nothing.add(), aioraft.ConfigError)]:
+            calls = prices.put("a", Price(2)), mistaken, prices.put("b", Price(3))
+            first, refused, last = await asyncio.gather(*calls, return_exceptions=True)
+            assert (first, type(refused), last) == (None, error, None)
+        assert await prices.keys() == ["a", "b", "nut"]
+
+
+async def test_long_commands_and_cancelled_ones_hold_up_no_others(cluster: Cluster[Any]) -> None:
+    async with connect(cluster) as client:
+        jobs = Queue[str].on(client, "jobs")
+        # Together they are longer than a question may be.
+        items = ["x" * 60_000] * 200 + ["y" * 100_000]
+        cancelled, *puts = (asyncio.create_task(jobs.put(item)) for item in ["never", *items])
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        await asyncio.gather(*puts)
+        assert await jobs.size() == len(items)
+
+
+async def test_a_node_that_does_not_know_the_shared_question_is_asked_for_each_command(
+    cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def of_an_older_release(*_: object) -> bool:
+        raise aioraft.ConfigError("the client asks for something that a newer aioraft has written")
+
+    monkeypatch.setattr("aioraft.objects._objects.Answers._admits_all", of_an_older_release)
+    async with connect(cluster) as client:
+        hits = Counter.on(client, "hits")
+        assert sorted(await asyncio.gather(hits.add(), hits.add())) == [1, 2]
+
+
 async def test_a_watch_goes_on_without_a_gap_at_another_node(cluster: Cluster[Any]) -> None:
     async def read() -> None:
         async for update in prices.watch("a/"):

@@ -173,6 +173,25 @@ class Limits(aioraft.Replicated):
     def touch(self) -> None: ...
 
 
+async def test_the_state_is_compared_once_in_each_period(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Timed(Kept):
+        def apply(self, entry: aioraft.Entry) -> Any:
+            periods.append(entry.timestamp_ns // period_ns)
+            return super().apply(entry)
+
+        def state_digest(self) -> int:
+            compared.append(periods[-1])
+            return self.total
+
+    period_ns, periods, compared = 20_000_000, list[int](), list[int]()
+    monkeypatch.setattr(_copies, "PERIOD_NS", period_ns)
+    async with Cluster(1, Timed) as cluster:
+        node = await cluster.leader()
+        while len(set(periods)) < 5 or len(periods) < 20:
+            await node.propose(b"1")
+    assert compared == sorted(set(periods))[1:]
+
+
 async def test_what_is_changed_in_place_on_one_node_is_found(capsys: pytest.CaptureFixture[str]) -> None:
     async with Cluster(3, lambda: Objects({"it": Limits()})) as cluster:
         everywhere = [Limits.on(node, "it") for node in cluster.nodes]

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._pacing import OBJECT
+from aioraft._entries import OBJECT
 from aioraft.objects import Counter, Dict, Objects
 from aioraft.testing import TEST_CONFIG, Cluster
 from core_help import DEADLINE

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 import aioraft
-from aioraft._pacing import OBJECT
+from aioraft._entries import OBJECT
 from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table
 from aioraft.objects import _replicated as _schema
 from aioraft.objects._values import head

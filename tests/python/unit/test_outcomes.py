@@ -9,7 +9,7 @@ import pytest
 
 import aioraft
 from aioraft import _outcomes
-from aioraft._pacing import OBJECT
+from aioraft._entries import OBJECT
 from machines import Adder
 
 

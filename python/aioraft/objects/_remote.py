@@ -1,0 +1,401 @@
+"""`Remote`: sends the calls of a client's objects to a node. Only nodes have the state."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias
+
+from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, seconds_of
+from .._core import Entry
+from .._entries import OBJECT, wait_for_room
+from .._errors import (
+    ApplyError,
+    ConfigError,
+    FatalError,
+    NodeClosedError,
+    Outcome,
+    ProposalTooLargeError,
+    RaftError,
+    ReadTimeoutError,
+)
+from .._outcomes import answer_of
+from .._pacing import Deadline, paced_call, pause_after_refusals
+from ._caller import CHECK_AGAIN_S, Method, not_sent, unknown
+from ._replicated import check_object_name, check_objects, check_target, schema_of
+from ._values import decoder, encoder
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from .._config import Config
+    from .._core import Core
+    from ._replicated import Replicated, Signature
+
+__all__ = ["Admission", "Poll", "Remote"]
+
+_PAUSE_S: Final = 0.01
+"""The shortest time between two polls for the same condition, if entries are applied all the time."""
+
+_QUESTION_BYTES: Final = 64 * 1024
+"""The most bytes of arguments that share a question, whose size is limited."""
+
+
+class Remote:
+    """Sends the calls of objects to the node that a client is connected to, and decodes the answers.
+
+    Each command takes two requests: the node first checks the arguments and the version, then it proposes the command.
+    Concurrent commands share the first request (`JointAdmission`).
+    """
+
+    entry = Entry(0, 0, b"")
+    is_frozen = False
+    """Always false, because a client has no state to protect: see `_FieldOnNodes`."""
+
+    def __init__(self, config: Config, objects: Mapping[str, Replicated]) -> None:
+        """Raises `ConfigError` for what cannot be replicated, and for objects that belong to a node already."""
+        self.targets: dict[str, Replicated] = {}
+        self.has_ended = False
+        """Whether the client is closed, or could not start. Then its objects can be given to another client."""
+        self.unfinished: set[asyncio.Task[None]] = set()
+        self._config = config
+        self._core: Core | None = None
+        self._admission: JointAdmission | None = None
+        self._methods: dict[tuple[str, str], tuple[Method, list[Method]]] = {}
+        """The results of `_look_up`, by the names of the object and the command."""
+        for name, target in check_objects(objects).items():
+            self._adopt(name, target)
+
+    def attach(self, core: Core) -> None:
+        self._core, self._admission = core, JointAdmission(core)
+
+    def find(self, kind: type[Replicated], name: str) -> Replicated:
+        """Return the object called `name`. The first call creates it, as a `kind`."""
+        if name not in self.targets:
+            try:
+                target = kind()
+            except TypeError as error:
+                raise ConfigError(
+                    f"{kind.__name__} cannot be made without arguments: make one, and connect(objects={{{name!r}: it}})"
+                ) from error
+            self._adopt(name, target)
+        return self.targets[name]
+
+    def _adopt(self, name: str, target: Replicated) -> None:
+        former = getattr(target, "_home", None)
+        if isinstance(former, Remote) and former.has_ended:
+            check_object_name(name)
+        else:
+            check_target(name, target)
+            _hide_state(target)
+        target._home, target._name = self, name
+        self.targets[name] = target
+
+    # What the objects need: `Home` and `Caller` in `_replicated`
+
+    @property
+    def remote(self) -> Remote:
+        """This object, because the state is on the nodes."""
+        return self
+
+    @property
+    def open_caller(self) -> Remote | None:
+        """This object, or None before the client is connected."""
+        return None if self._core is None else self
+
+    def move_alarm(self) -> None:
+        """Do nothing: the nodes call `wake`."""
+
+    def refusal(self, what: str) -> RaftError:
+        return NodeClosedError(f"{what}: the client of this object is not connected yet")
+
+    def future(self) -> Never:
+        """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
+        raise ConfigError("Waiters work only on nodes: on a client, use a query")
+
+    async def command(
+        self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: Timeout
+    ) -> Any:
+        try:
+            core, admission = self._core, self._admission
+            if core is None or admission is None:
+                raise self.refusal("a call")
+            began = time.monotonic()
+            seconds = self._config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+            method, earlier = self._methods.get((target._name, name)) or self._look_up(target, name)
+            arguments = method.signature.encode(args, kwargs)
+            calls = {method: arguments}
+            for other in earlier:
+                with contextlib.suppress(TypeError):  # this version takes other arguments
+                    calls[other] = other.signature.encode(args, kwargs)
+            if len(arguments) > self._config.max_entry_bytes:
+                self._check_size(calls)
+            data = method.head + arguments
+            try:
+                is_admitted = await admission.admits(data, seconds)
+            except ReadTimeoutError as error:
+                raise not_sent(method.signature.what, str(error)) from error
+            if seconds is not None:
+                seconds = max(0.0, seconds - (time.monotonic() - began))
+            if not is_admitted:
+                left = Deadline(seconds)
+                method = await self._admitted(calls, left)
+                data, seconds = method.head + calls[method], left.seconds()
+            if core.full:
+                seconds = await wait_for_room(core, seconds)
+            index, written = await core.propose_in_task(data, seconds, OBJECT)
+            try:
+                return method.signature.read(written)
+            except ValueError as error:
+                raise ApplyError(f"{_misread(method.signature)}, and was applied", index) from error
+        except Exception:
+            await pause_after_refusals()  # not by `paced_call`, which costs each call a coroutine
+            raise
+
+    def _look_up(self, target: Replicated, name: str) -> tuple[Method, list[Method]]:
+        """Return the newest version of a command, and the earlier ones."""
+        versions = target._schema().commands[name].items()
+        newest, *earlier = (Method(target, name, version, signature) for version, signature in versions)
+        return self._methods.setdefault((target._name, name), (newest, earlier))
+
+    def _check_size(self, calls: dict[Method, bytes]) -> None:
+        """Raise `ProposalTooLargeError` if the arguments are too long in every version of the command."""
+        least, most = min(map(len, calls.values())), self._config.max_entry_bytes
+        if least > most:
+            raise ProposalTooLargeError(
+                f"the arguments of {next(iter(calls)).signature.what} take {least} bytes, more than "
+                f"Config.max_entry_bytes = {most}: split them, or raise the limit on every node and here"
+            )
+
+    async def _admitted(self, calls: dict[Method, bytes], left: Deadline) -> Method:
+        """Wait until every voter knows one of these versions of a command, and return that version. `calls` has the
+        arguments in each, the newest first.
+        """
+        newest, by_version = next(iter(calls)), {method.version: method for method in calls}
+        asked = [(method.version, arguments) for method, arguments in calls.items()]
+        parts = [asked] if sum(map(len, calls.values())) <= _QUESTION_BYTES else [[call] for call in asked]
+        # The loss of a voter lets the command continue, and adds no log entry.
+        polls = [(Poll(self, CHECK_AGAIN_S), ask_admission(newest.target._name, newest.command, it)) for it in parts]
+        lacking: list[int] = []
+        while True:
+            refused: list[ConfigError] = []
+            missing: list[list[int]] = []
+            for poll, question in polls:
+                try:
+                    _, written = await poll.next(question, left)
+                except ConfigError as error:  # the nodes may know an earlier version
+                    refused.append(error)
+                    continue
+                except ReadTimeoutError as error:
+                    raise not_sent(newest.signature.what, str(error)) from error
+                except TimeoutError as error:
+                    raise not_sent(newest.signature.what, self._obstacle(newest.version, lacking)) from error
+                except (FatalError, NodeClosedError) as error:  # for the core, the call is only a question
+                    error.outcome = Outcome.NOT_COMMITTED
+                    raise
+                version, nodes = read_admission()(written)
+                if version:
+                    return by_version[version]
+                missing.append(nodes)
+            if not missing:
+                raise refused[0]
+            lacking = missing[0]
+
+    def _obstacle(self, version: int, lacking: list[int]) -> str:
+        if self.core.leadership[2] is None:
+            return "there was no leader: is a majority of the members running, and can they reach each other?"
+        return unknown(version, lacking) if lacking else "the node that this client uses had only just started"
+
+    @paced_call
+    async def query(
+        self,
+        target: Replicated,
+        name: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: Timeout,
+        *,
+        stale: bool,
+    ) -> Any:
+        seconds = seconds_of(timeout, self._config.read_timeout)
+        signature = target._schema().queries[name]
+        question = ask_query(target._name, name, signature.encode(args, kwargs))
+        _, written = await answer_of(self.core.query(question, OBJECT, stale, seconds))
+        return _read(signature, written)
+
+    async def until(self, target: Replicated, name: str) -> None:
+        poll = self.poll()
+        while not (await poll.query(target, name))[1]:
+            pass
+
+    def poll(self) -> Poll:
+        return Poll(self)
+
+    @property
+    def core(self) -> Core:
+        if self._core is None:
+            raise self.refusal("a call")
+        return self._core
+
+
+class Poll:
+    """Repeats a question each time the node has applied an entry, which may have changed the answer."""
+
+    def __init__(self, remote: Remote, pause_max_s: float | None = None) -> None:
+        """`pause_max_s`: repeat it after this time also without a new entry. None: never."""
+        self._remote = remote
+        self._pause_max_s = pause_max_s
+        self._seen: int | None = None
+        self._asked_at = 0.0
+
+    async def query(self, target: Replicated, name: str, *args: Any) -> tuple[int, Any]:
+        """Run a query as with `stale=True`. Return the index of the last entry that the node had applied, and the
+        result.
+        """
+        signature = target._schema().queries[name]
+        index, written = await self.next(ask_query(target._name, name, signature.encode(args, {})))
+        return index, _read(signature, written)
+
+    @paced_call
+    async def next(self, question: bytes, left: Deadline | None = None) -> tuple[int, bytes]:
+        """Ask any question. Return the same index, and the encoded answer.
+
+        Raises TimeoutError if the node applied no new entry in time, and `ReadTimeoutError` if no node has answered.
+        """
+        core, left, loop = self._remote.core, left or Deadline(None), asyncio.get_running_loop()
+        if self._seen is not None:
+            async with asyncio.timeout(left.seconds()):
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(self._pause_max_s):
+                        await core.wait_applied(self._seen)
+                await asyncio.sleep(self._asked_at + _PAUSE_S - loop.time())
+        self._asked_at = loop.time()
+        index, written = await answer_of(core.query(question, OBJECT, True, left.seconds()))
+        self._seen = index
+        return index, written
+
+
+def _read(signature: Signature, written: bytes) -> Any:
+    try:
+        return signature.read(written)
+    except ValueError as error:
+        raise TypeError(f"{_misread(signature)}: {error}") from None
+
+
+def _misread(signature: Signature) -> str:
+    return f"{signature.what} returned something else than this client's class declares"
+
+
+class _FieldOnNodes:
+    """Replaces a field of the state on a client, and raises an error when it is used."""
+
+    def __init__(self, what: str) -> None:
+        self._what = what
+
+    def __get__(self, target: object, kind: type) -> Never:
+        raise AttributeError(f"{self._what} is on the nodes, and a client has no copy of it: read it by a query")
+
+    def __set__(self, target: object, value: object) -> Never:
+        raise AttributeError(f"{self._what} is on the nodes: change it by a command")
+
+
+def _hide_state(target: Replicated) -> None:
+    """Replace the fields of a client's object, which only have their initial values, by ones that raise an error."""
+    kind: Any = type(target)
+    object.__setattr__(target, "__class__", _without_state(kind))
+
+
+@functools.cache  # one for all objects of a class: `schema_of` keeps each class for ever
+def _without_state(kind: Any) -> type:
+    schema = schema_of(kind)
+    fields = {name: _FieldOnNodes(f"{kind.__name__}.{name}") for name in [*schema.fields, *schema.tables]}
+    names = {"__module__": kind.__module__, "__qualname__": kind.__qualname__, "__doc__": kind.__doc__}
+    return type(kind.__name__, (kind,), {**names, **fields})
+
+
+Admission: TypeAlias = tuple[int, list[int]]
+"""The version in which a client may send a command; or 0, and the voters that do not know the command yet."""
+
+
+@functools.cache
+def read_admission() -> Callable[[bytes], Admission]:
+    """Return the function that decodes the answer to `ask_admission`."""
+    return decoder(Admission)
+
+
+def ask_admission(target: str, command: str, calls: Sequence[tuple[int, bytes]]) -> bytes:
+    """Encode the question which version of a command may be sent. `calls` are versions with their arguments, newest
+    first.
+    """
+    return encoder()(("command", target, command, calls))
+
+
+def ask_query(target: str, query: str, arguments: bytes) -> bytes:
+    """Encode the question for the result of a query."""
+    return encoder()(("query", target, query, arguments))
+
+
+class _Question:
+    """Commands that are not asked about yet, and the futures of their callers."""
+
+    def __init__(self) -> None:
+        self.entries: list[bytes] = []
+        self.callers: list[asyncio.Future[bool]] = []
+        self.bytes = 0
+
+
+class JointAdmission:
+    """Asks the client's node about all commands of one turn of the event loop together. `Answers` answers.
+
+    The node only says whether it admits all of them. If not, each caller asks again by itself, to learn the reason or
+    to choose an earlier version. So do the callers of a node whose release does not know this question.
+    """
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._loop = asyncio.get_running_loop()
+        self._unsent: dict[float | None, _Question] = {}
+        """By the timeout of their commands."""
+
+    def admits(self, entry: bytes, seconds: float | None) -> asyncio.Future[bool]:
+        """Return a future that says whether an entry with this data may be proposed. It can fail only with
+        `ReadTimeoutError`, after `seconds`.
+        """
+        loop = asyncio.get_running_loop()
+        caller: asyncio.Future[bool] = loop.create_future()
+        if len(entry) > _QUESTION_BYTES or loop is not self._loop:  # for another loop, the core raises the error
+            caller.set_result(False)
+            return caller
+        question = self._unsent.get(seconds)
+        if question is None or question.bytes + len(entry) > _QUESTION_BYTES:
+            question = self._unsent[seconds] = _Question()
+            loop.call_soon(self._send, question, seconds)
+        question.entries.append(entry)
+        question.callers.append(caller)
+        question.bytes += len(entry)
+        return caller
+
+    def _send(self, question: _Question, seconds: float | None) -> None:
+        if self._unsent.get(seconds) is question:
+            del self._unsent[seconds]
+        try:
+            answer = self._core.query(encoder()(("entries", question.entries)), OBJECT, True, seconds)
+        except RaftError as error:
+            answer = self._loop.create_future()
+            answer.set_exception(error)
+        answer.add_done_callback(functools.partial(_answer, question.callers))
+
+
+def _answer(callers: list[asyncio.Future[bool]], answer: asyncio.Future[Any]) -> None:
+    error = None if answer.cancelled() else answer.exception()
+    admits_all = not answer.cancelled() and error is None and answer.result()[1] == encoder()(True)
+    for caller in callers:
+        if caller.cancelled():
+            continue
+        if isinstance(error, ReadTimeoutError):
+            caller.set_exception(ReadTimeoutError(str(error)))
+        else:
+            caller.set_result(admits_all)
