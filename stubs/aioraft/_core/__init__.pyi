@@ -4,7 +4,7 @@ The extension module behind the `aioraft` package. Private: use `aioraft` instea
 
 from . import _raw as _raw
 from asyncio import AbstractEventLoop, Future
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsIndex, final
 
 __all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "Claims", "Core", "Entry", "Faults", "Groups", "RowDigest", "World", "inspect", "listeners", "read_backup", "recorded", "recover", "restore", "_raw"]
@@ -340,7 +340,7 @@ class Core:
         Raises TypeError if `data` is not bytes, and `ProposalTooLargeError`. The future fails with
         `ProposalTimeoutError` or `NotCommittedError` (not committed), `OutcomeUnknownError` (it may be applied),
         `ApplyError` or `AppliedWithoutResultError` (it is applied). `kind` becomes `Entry.kind`. Of all commands with
-        the same `key`, which `aioraft._pacing` encodes, only the first is applied; the others fail with
+        the same `key`, which `aioraft._entries` encodes, only the first is applied; the others fail with
         `AppliedWithoutResultError`.
         """
     def propose_for_thread(self, /, call: "object", data: bytes | bytearray | memoryview, timeout: "float | None") -> bool:
@@ -349,6 +349,10 @@ class Core:
         the future of `propose` would be resolved. Any thread of the process may call this.
 
         Returns False while the node is `full`, and proposes nothing then.
+        """
+    def propose_in_task(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None) -> Awaitable[Any]:
+        """
+        The same as `propose` at a lower cost, for a task that awaits the result at once and does nothing else with it.
         """
     def propose_many(self, /, items: Iterable[bytes | bytearray | memoryview], timeout: "float | None", kind: "int" = 1) -> Future[list[Any]]:
         """
@@ -556,7 +560,7 @@ class Groups:
         From now on, clients of this node can use the groups of this kind. So many members are to have a copy of each that
         they create; 0 means all.
         """
-    def open(self, /, group: "int", name: "str", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False) -> Core:
+    def open(self, /, group: "int", name: "str", state_machine: Any, batch: "bool" = False, snapshots: "bool" = False) -> Core:
         """
         Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. Errors call the group
         `name`. Call this once for each group. The group's `Core` ends with that of the node.
