@@ -3,6 +3,7 @@
 mod admin;
 mod data_dir;
 mod groups;
+mod round;
 mod status;
 
 use std::collections::BTreeSet;
@@ -14,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use prost::Message as _;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ use self::admin::AdminCalls;
 use self::data_dir::DataDir;
 use self::groups::GroupPorts;
 use self::status::Reported;
-use super::capture::{self, Captures};
+use super::capture::Captures;
 use super::clock;
 use super::faults::Arrivals;
 use super::options::NodeOptions;
@@ -30,19 +30,20 @@ use super::persister::{Persister, PersisterEnd};
 use super::port::{Completion, Ended, Fatal, InboxBatch, Port, Request};
 use super::start::{self, Listening, Resumed, StartError, Started};
 use crate::engine::formation::Identity;
-use crate::engine::{Fault, Marker, NodeId};
+use crate::engine::{Fault, NodeId};
 use crate::ids::LED_GROUPS;
 use crate::node::gate::Gate;
 use crate::node::identity::NodeRecord;
 use crate::node::output::ToClient;
-use crate::node::{Moment, Node, NodeSettings, Output, Packet, Replica, Routes, APPLY_BYTES};
+use crate::node::round::{round, Environment as _};
+use crate::node::{Moment, Node, NodeSettings, Packet, Replica, Routes, APPLY_BYTES};
 use crate::port::results::CommandOutcome;
 use crate::port::thread::WakeLoop;
 use crate::storage::disk::LOG_BYTES;
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
 use crate::transport::client::messages::Reply;
-use crate::transport::{self, Events, LogLimiter, Network, NetworkEvent, Refusal, RefusalCode};
+use crate::transport::{self, Events, LogLimiter, Network, NetworkEvent};
 
 /// How long to wait until the network has written its last messages.
 const NETWORK_STOP: Duration = Duration::from_millis(500);
@@ -247,7 +248,7 @@ impl Driver {
     /// closed.
     async fn run(mut self) -> Option<Fatal> {
         let outcome = loop {
-            match catch_unwind(AssertUnwindSafe(|| self.round())) {
+            match catch_unwind(AssertUnwindSafe(|| self.run_round())) {
                 Ok(Ok(ControlFlow::Continue(()))) => self.wait().await,
                 Ok(Ok(ControlFlow::Break(()))) => break None,
                 Ok(Err(Stop::Ended(ended))) => {
@@ -301,92 +302,11 @@ impl Driver {
         }
     }
 
-    /// One round: passes all new events to the node, carries out its outputs, and writes once to the disk and to each
-    /// peer.
-    fn round(&mut self) -> Result<ControlFlow<()>, Stop> {
+    fn run_round(&mut self) -> Result<ControlFlow<()>, Stop> {
         if self.options.faults.as_ref().is_some_and(|faults| faults.crashes(self.id)) {
             return Err(Stop::Crashed);
         }
-        self.node.begin_round(moment(self.begun));
-        self.take_answers()?;
-        self.take_captures();
-        self.take_events();
-        // Read before the inbox: the request that opens a woken group's port is then in the inbox or already handled.
-        let woken = std::mem::take(&mut *self.first.port.woken.lock());
-        self.take_inbox()?;
-        self.take_group_inboxes(woken)?;
-        let has_ticked = self.node.poll(moment(self.begun), &self.network)?;
-        if has_ticked {
-            self.watch_disk(self.data.persister.busy_for(), "has been under way for");
-        }
-        self.carry_out()?;
-        self.set_awaited_index();
-        self.data.write();
-        self.network.flush();
-        if !self.application_hangs() {
-            self.node.hand_out(self.first.port.completions.unapplied_bytes())?;
-            self.hand_out_of_groups()?;
-            self.carry_out()?;
-        }
-        self.show_status(has_ticked);
-        if !self.application_hangs() {
-            self.first.push();
-            self.groups.push();
-        }
-        if let Some(ended) = self.node.ended() {
-            return Err(ended.into());
-        }
-        Ok(if self.node.is_drained() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    }
-
-    /// Carries out the node's outputs in order.
-    fn carry_out(&mut self) -> Result<(), Stop> {
-        while let Some(output) = self.node.next_output() {
-            match output {
-                Output::Send { to, packet } => {
-                    if !self.send(to, &packet) {
-                        self.node.handle_unsent(to, &packet);
-                    }
-                }
-                Output::Write(task) => self.data.tasks.push(task),
-                Output::Deliver(group, completion) => self.deliver(group, completion),
-                Output::SendToClient { connection, answer } => self.send_to_client(connection, &answer),
-                Output::AnswerStatus { group, connection, call } => {
-                    let status = self.status_for_clients(group);
-                    let (index, status) = (status.application_applied, status.encode_to_vec());
-                    self.network.send_to_client(connection, Reply::Answered { call, index, answer: &status });
-                }
-                Output::RefuseClient { connection, reason } => {
-                    self.network.refuse_client(connection, Refusal::new(RefusalCode::Busy, reason));
-                }
-                Output::RedirectClients => self.network.redirect_clients(),
-                Output::LimitReached(limit) => self.network.limits().reached(limit),
-                Output::AnswerTool(token, end) => self.answer_tool(token, end),
-                Output::SendSnapshot { name, message } => self.send_snapshot(&name, &message),
-                Output::Capture { group, marker: Marker { index, term, meta } } => {
-                    let capture = self.data.captures.begin(group, index, term, meta.encode());
-                    self.deliver(group, Completion::Capture(capture));
-                }
-                Output::Restore(name) => {
-                    let file = self.data.snapshots.open(&name)?;
-                    self.deliver(name.group, Completion::Restore { file });
-                }
-                Output::CloseGroup { group, reason } => {
-                    self.groups.close(group, reason);
-                    self.end_backups_of(group);
-                }
-                Output::RemoveSnapshots { but } => self.data.remove_snapshots(self.id, but),
-                Output::LearnAddress { peer, source, address } => self.network.learn_address(peer, source, &address),
-                Output::StopDialling(peer) => self.network.stop_dialling(peer),
-                Output::ClearGuesses => self.network.clear_guesses(),
-                Output::HangUp(peer) => self.network.remove_peer(peer),
-                Output::Members => self.reported.is_old = true,
-                Output::Changes(changes) => {
-                    tracing::debug!(node = self.id, ?changes, "this node changes the members by itself");
-                }
-            }
-        }
-        Ok(())
+        round(self)
     }
 
     fn send(&mut self, to: NodeId, packet: &Packet) -> bool {
@@ -484,31 +404,6 @@ impl Driver {
         }
     }
 
-    fn take_answers(&mut self) -> Result<(), Stop> {
-        let report = self.data.persister.take_report();
-        let is_short = report.figures.shortages > self.data.figures.shortages;
-        self.data.figures = report.figures;
-        if is_short {
-            self.make_room();
-        }
-        self.reported.measured.fsync = report.fsyncs;
-        if let Some(failure) = report.failure {
-            return Err(failure.into());
-        }
-        let (has_readies, has_record) = (!report.durable.groups.is_empty(), report.durable.node_record.is_some());
-        self.node.handle_durable(report.durable);
-        if has_readies {
-            self.node.handle_durable_batch(self.data.figures.durable_batch);
-        }
-        if has_record {
-            self.incoming.gate.stored();
-        }
-        if has_readies {
-            self.watch_disk(self.data.figures.last_fsync, "took");
-        }
-        Ok(())
-    }
-
     /// The disk is almost full, or the log much too long: the engines take snapshots, and remove the whole log before
     /// them.
     fn make_room(&mut self) {
@@ -528,12 +423,6 @@ impl Driver {
         }
     }
 
-    fn take_captures(&mut self) {
-        for capture::CaptureOutcome { group, index, result } in self.data.captures.take_outcomes() {
-            self.node.handle_captured(group, index, result.map(|file| *file.name()));
-        }
-    }
-
     /// Warns of a slow disk. If an fsync takes a large part of the election timeout, a cluster can lose its leader
     /// (rule P4). An fsync that hangs is reported before it ends.
     fn watch_disk(&mut self, took: Duration, verb: &str) {
@@ -548,18 +437,6 @@ impl Driver {
                 "an fsync of the log {verb} {fsync_ms} ms, more than half of the election timeout: the disk is too slow or shared"
             );
         }
-    }
-
-    fn take_events(&mut self) {
-        let mut occurred = std::mem::take(&mut self.incoming.occurred);
-        self.incoming.events.take(&mut occurred);
-        if let Some(arrivals) = &mut self.incoming.arrivals {
-            arrivals.pass(&mut occurred, Instant::now());
-        }
-        for event in occurred.drain(..) {
-            self.take_event(event);
-        }
-        self.incoming.occurred = occurred;
     }
 
     fn take_event(&mut self, event: NetworkEvent) {

@@ -7,6 +7,7 @@
 //!
 //! | file | what it is |
 //! |---|---|
+//! | [`round`] | the order of the steps in which both environments run a node |
 //! | [`output`] | what the environment does for a node, and what a node asks it |
 //! | `clients` | what a node does for the clients of a group, which have no replica |
 //! | `group_clients` | which group each client uses |
@@ -44,6 +45,7 @@ pub(crate) mod peer_record;
 mod records;
 pub mod replica;
 mod requests;
+pub mod round;
 mod snapshot_files;
 mod ticks;
 mod trouble;

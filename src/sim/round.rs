@@ -1,6 +1,8 @@
 //! One round of a process: its node handles what has happened, and the simulator carries out the node's outputs. The
 //! process may crash before each output.
 
+use std::ops::ControlFlow;
+
 use raft::eraftpb::EntryType;
 
 use super::clock::{Time, MS};
@@ -12,8 +14,9 @@ use super::trace::hash_of;
 use super::world::{Happening, World};
 use crate::driver::persister::gather;
 use crate::engine::membership::Change;
-use crate::engine::{Fault, Leadership, NodeId, Persist, BOOTSTRAP, FIRST_GROUP};
-use crate::node::{Output, Task};
+use crate::engine::{Fault, GroupId, Leadership, NodeId, Persist, BOOTSTRAP, FIRST_GROUP};
+use crate::node::round::{round, Environment};
+use crate::node::{Moment, Node, Output, Routes, Task};
 use crate::port::{Completion, Ended, Request};
 use crate::transport;
 
@@ -24,8 +27,6 @@ const ROUNDS_PER_DIGEST: u64 = 32;
 pub(super) enum Halt {
     /// A scheduled crash.
     Crash(Crash),
-    /// The application has closed the node, and no call is pending.
-    Closed,
     /// The disk failed.
     Disk,
     /// The engine cannot continue.
@@ -37,6 +38,12 @@ pub(super) enum Halt {
 impl From<Fault> for Halt {
     fn from(fault: Fault) -> Self {
         Self::Fault(fault)
+    }
+}
+
+impl From<Ended> for Halt {
+    fn from(ended: Ended) -> Self {
+        Self::Ended(ended)
     }
 }
 
@@ -54,93 +61,41 @@ impl Process {
     }
 }
 
-impl World {
-    pub(super) fn round(&mut self, machine: MachineId) {
-        if self.machines[machine].round_at != self.now {
-            return;
-        }
-        self.machines[machine].round_at = Time::MAX;
-        let paused_until = self.machines[machine].faults.paused_until;
-        if paused_until > self.now {
-            return self.wake(machine, paused_until);
-        }
-        let Some(mut process) = self.machines[machine].process.take() else { return };
-        match self.take_round(machine, &mut process) {
-            Ok(()) => {
-                let at = self.next_round(machine, &mut process);
-                self.machines[machine].process = Some(process);
-                self.wake(machine, at);
-            }
-            Err(Halt::Crash(kind)) => self.crash(machine, process, kind),
-            Err(Halt::Closed) => self.close_in_order(machine, process),
-            Err(Halt::Disk) => self.stop_by_disk(machine, process),
-            Err(Halt::Ended(ended)) => self.end_for_good(machine, process, ended),
-            Err(Halt::Fault(fault)) => self.stop(machine, process, &Stopped::ByItself(fault.to_string())),
-        }
+/// A process during its round, in which it is taken out of its machine.
+struct RunningProcess<'a> {
+    world: &'a mut World,
+    machine: MachineId,
+    process: &'a mut Process,
+}
+
+impl Environment for RunningProcess<'_> {
+    type Stop = Halt;
+
+    fn node(&mut self) -> &mut Node {
+        &mut self.process.node
     }
 
-    fn next_round(&mut self, machine: MachineId, process: &mut Process) -> Time {
-        let soon = self.now + MS / 100;
-        if process.node.has_more() {
-            return soon;
-        }
-        let wakes = process.node.sleep();
-        let deadline = match wakes.boottime_ns {
-            u64::MAX => Time::MAX,
-            boottime_ns => self.machines[machine].clock.time_of(boottime_ns),
-        };
-        deadline.min(wakes.up.as_nanos() as Time).max(soon)
+    fn with_routes<T>(&mut self, f: impl FnOnce(&mut Node, &dyn Routes) -> T) -> T {
+        let (node, routes) = self.process.parts();
+        f(node, &routes)
     }
 
-    fn take_round(&mut self, machine: MachineId, process: &mut Process) -> Result<(), Halt> {
-        process.rounds += 1;
-        let now = self.moment(machine);
-        process.node.begin_round(now);
-        self.take_answers(machine, process)?;
-        process.step()?;
-        self.take_occurred(process);
-        process.step()?;
-        self.take_inbox(process)?;
-        process.step()?;
-        let (node, routes) = process.parts();
-        if node.poll(now, &routes)? {
-            self.readmit(machine, process);
-        }
-        self.carry_out(machine, process)?;
-        process.step()?;
-        process.persister.queue.append(&mut process.persister.tasks);
-        self.begin_write(machine, process);
-        process.step()?;
-        self.flush(process);
-        process.step()?;
-        process.node.hand_out(process.application.unapplied_bytes)?;
-        let mut of_all = process.groups.applications.values().map(|application| application.unapplied_bytes).sum();
-        for group in process.node.polled_groups() {
-            let before = process.groups.applications.get(&group).map_or(0, |application| application.unapplied_bytes);
-            let had_room = process.node.hand_out_of_group(group, before, &mut of_all)?;
-            if let Some(application) = process.groups.applications.get_mut(&group) {
-                application.has_withheld = !had_room;
-            }
-        }
-        self.carry_out(machine, process)?;
-        self.complete(process);
-        self.observe(machine, process);
-        if let Some(ended) = process.node.ended() {
-            return Err(Halt::Ended(ended));
-        }
-        match process.node.is_drained() {
-            true => Err(Halt::Closed),
-            false => Ok(()),
-        }
+    fn now(&self) -> Moment {
+        self.world.moment(self.machine)
     }
 
-    fn take_answers(&mut self, machine: MachineId, process: &mut Process) -> Result<(), Halt> {
+    fn between_steps(&mut self) -> Result<(), Halt> {
+        self.process.step()
+    }
+
+    fn pass_disk_results(&mut self) -> Result<(), Halt> {
+        let Self { world, machine, process } = self;
         let answer = std::mem::take(&mut process.persister.answer);
         if answer.failure.is_some() {
             return Err(Halt::Disk);
         }
         for number in answer.durable.groups.values().map(|readies| readies.through) {
-            self.trace.note(self.now, &[2, machine as u64, number], || {
+            world.trace.note(world.now, &[2, *machine as u64, number], || {
                 format!("node {}: durable through Ready {number}", process.id)
             });
         }
@@ -148,7 +103,7 @@ impl World {
         let before = answer.durable.node_record.map(|_| process.node.members.borrow().formation.stage().clone());
         process.node.handle_durable(answer.durable);
         if before.is_some_and(|before| *process.node.members.borrow().formation.stage() != before) {
-            self.stage_was_stored();
+            world.stage_was_stored();
         }
         for (group, index, outcome) in std::mem::take(&mut process.queues.captured) {
             process.node.handle_captured(group, index, outcome);
@@ -156,22 +111,24 @@ impl World {
         Ok(())
     }
 
-    fn take_occurred(&mut self, process: &mut Process) {
+    fn pass_network_events(&mut self) {
+        let Self { world, process, .. } = self;
         for event in std::mem::take(&mut process.network.occurred) {
             let is_end = matches!(event, transport::NetworkEvent::Ended { .. });
             let before = process.node.replica.engine.followed();
             let (node, routes) = process.parts();
             node.handle(event, &routes);
             if is_end && process.node.replica.engine.followed() != before {
-                self.figures.succeeded += 1;
-                self.trace.note(self.now, &[40, process.id, before], || {
+                world.figures.succeeded += 1;
+                world.trace.note(world.now, &[40, process.id, before], || {
                     format!("node {}: the process of its leader, node {before}, has ended", process.id)
                 });
             }
         }
     }
 
-    fn take_inbox(&mut self, process: &mut Process) -> Result<(), Halt> {
+    fn pass_calls(&mut self) -> Result<(), Halt> {
+        let process = &mut *self.process;
         let inbox = std::mem::take(&mut process.queues.inbox);
         process.node.handle_application_applied(process.application.applied);
         for proposal in inbox.proposals {
@@ -191,6 +148,86 @@ impl World {
             node.handle_group_requests(group, [proposal], [], &routes)?;
         }
         Ok(())
+    }
+
+    fn ticked(&mut self) {
+        self.world.readmit(self.machine, self.process);
+    }
+
+    fn carry_out(&mut self) -> Result<(), Halt> {
+        self.world.carry_out(self.machine, self.process)
+    }
+
+    fn write_batch(&mut self) {
+        let persister = &mut self.process.persister;
+        persister.queue.append(&mut persister.tasks);
+        self.world.begin_write(self.machine, self.process);
+    }
+
+    fn send_packets(&mut self) {
+        self.world.flush(self.process);
+    }
+
+    fn unapplied_bytes(&self, group: GroupId) -> Option<usize> {
+        match group {
+            FIRST_GROUP => Some(self.process.application.unapplied_bytes),
+            _ => self.process.groups.applications.get(&group).map(|application| application.unapplied_bytes),
+        }
+    }
+
+    fn unapplied_bytes_of_groups(&self) -> usize {
+        self.process.groups.applications.values().map(|application| application.unapplied_bytes).sum()
+    }
+
+    fn handed_out(&mut self, group: GroupId, has_withheld: bool) {
+        if let Some(application) = self.process.groups.applications.get_mut(&group) {
+            application.has_withheld = has_withheld;
+        }
+    }
+
+    fn send_completions(&mut self, _: bool) {
+        self.world.complete(self.process);
+        self.world.observe(self.machine, self.process);
+    }
+}
+
+impl World {
+    pub(super) fn round(&mut self, machine: MachineId) {
+        if self.machines[machine].round_at != self.now {
+            return;
+        }
+        self.machines[machine].round_at = Time::MAX;
+        let paused_until = self.machines[machine].faults.paused_until;
+        if paused_until > self.now {
+            return self.wake(machine, paused_until);
+        }
+        let Some(mut process) = self.machines[machine].process.take() else { return };
+        process.rounds += 1;
+        match round(&mut RunningProcess { world: self, machine, process: &mut process }) {
+            Ok(ControlFlow::Break(())) => self.close_in_order(machine, process),
+            Ok(ControlFlow::Continue(())) => {
+                let at = self.next_round(machine, &mut process);
+                self.machines[machine].process = Some(process);
+                self.wake(machine, at);
+            }
+            Err(Halt::Crash(kind)) => self.crash(machine, process, kind),
+            Err(Halt::Disk) => self.stop_by_disk(machine, process),
+            Err(Halt::Ended(ended)) => self.end_for_good(machine, process, ended),
+            Err(Halt::Fault(fault)) => self.stop(machine, process, &Stopped::ByItself(fault.to_string())),
+        }
+    }
+
+    fn next_round(&mut self, machine: MachineId, process: &mut Process) -> Time {
+        let soon = self.now + MS / 100;
+        if process.node.has_more() {
+            return soon;
+        }
+        let wakes = process.node.sleep();
+        let deadline = match wakes.boottime_ns {
+            u64::MAX => Time::MAX,
+            boottime_ns => self.machines[machine].clock.time_of(boottime_ns),
+        };
+        deadline.min(wakes.up.as_nanos() as Time).max(soon)
     }
 
     /// Carries out the node's outputs, in their order. The process may crash before each of them.

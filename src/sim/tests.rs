@@ -88,6 +88,26 @@ fn only_nodes_drive_engines() {
     }
 }
 
+/// Otherwise the driver and the simulator could take the steps of a round in different orders.
+#[test]
+fn only_the_node_orders_its_round() {
+    let mut paths =
+        ["sim", "driver"].map(|it| std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(it)).to_vec();
+    let mut rounds = 0;
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(std::fs::read_dir(&path).unwrap().map(|file| file.unwrap().path()));
+        } else if !path.ends_with("tests.rs") {
+            let source = std::fs::read_to_string(&path).unwrap();
+            rounds += source.matches("impl Environment for").count();
+            for step in [".begin_round(", "node.poll(", ".hand_out(", ".hand_out_of_group(", ".is_drained("] {
+                assert!(!source.contains(step), "{path:?} calls `{step}`: let `node::round` do it");
+            }
+        }
+    }
+    assert_eq!(rounds, 2);
+}
+
 /// Otherwise the simulator would not really lose or repeat packets, and clients would change their hosts without an
 /// effect.
 #[test]

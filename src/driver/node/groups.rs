@@ -111,24 +111,15 @@ impl Driver {
         Ok(())
     }
 
-    /// Hands the applications of groups the entries that this round has applied, and updates the groups' status.
-    pub(super) fn hand_out_of_groups(&mut self) -> Result<(), Stop> {
-        let mut of_all = self.first.port.completions.unapplied_bytes_of_groups();
-        for group in self.node.polled_groups() {
-            let Some(port) = self.groups.ports.get(&group) else { continue };
-            if port.port.cursor.set_awaited(self.node.awaited_of_application(group)) {
-                // The application has reached that index already.
-                self.first.port.woken.lock().insert(group);
-                self.wake.notify_one();
-            }
-            let completions = &port.port.completions;
-            let had_room = self.node.hand_out_of_group(group, completions.unapplied_bytes(), &mut of_all)?;
-            if completions.set_withheld(!had_room) {
-                self.first.port.woken.lock().insert(group);
-                self.wake.notify_one();
-            }
-            self.show_group_status(group, port);
+    /// Sets when the application of a group must wake this thread, and updates the group's status.
+    pub(super) fn update_group_port(&self, group: GroupId, has_withheld: bool) {
+        let Some(port) = self.groups.ports.get(&group) else { return };
+        let has_reached = port.port.cursor.set_awaited(self.node.awaited_of_application(group));
+        let has_applied_all = port.port.completions.set_withheld(has_withheld);
+        if has_reached || has_applied_all {
+            self.first.port.woken.lock().insert(group);
+            self.wake.notify_one();
         }
-        Ok(())
+        self.show_group_status(group, port);
     }
 }

@@ -1,0 +1,157 @@
+//! The steps of a node's round, on the real disk, network and ports.
+
+use prost::Message as _;
+use tokio::time::Instant;
+
+use super::{moment, Driver, Stop};
+use crate::engine::{GroupId, Marker};
+use crate::node::round::Environment;
+use crate::node::{Moment, Node, Output, Routes};
+use crate::port::{capture, Completion};
+use crate::transport::client::messages::Reply;
+use crate::transport::{Refusal, RefusalCode};
+
+impl Environment for Driver {
+    type Stop = Stop;
+
+    fn node(&mut self) -> &mut Node {
+        &mut self.node
+    }
+
+    fn with_routes<T>(&mut self, f: impl FnOnce(&mut Node, &dyn Routes) -> T) -> T {
+        f(&mut self.node, &self.network)
+    }
+
+    fn now(&self) -> Moment {
+        moment(self.begun)
+    }
+
+    fn pass_disk_results(&mut self) -> Result<(), Stop> {
+        let report = self.data.persister.take_report();
+        let is_short = report.figures.shortages > self.data.figures.shortages;
+        self.data.figures = report.figures;
+        if is_short {
+            self.make_room();
+        }
+        self.reported.measured.fsync = report.fsyncs;
+        if let Some(failure) = report.failure {
+            return Err(failure.into());
+        }
+        let (has_readies, has_record) = (!report.durable.groups.is_empty(), report.durable.node_record.is_some());
+        self.node.handle_durable(report.durable);
+        if has_readies {
+            self.node.handle_durable_batch(self.data.figures.durable_batch);
+        }
+        if has_record {
+            self.incoming.gate.stored();
+        }
+        if has_readies {
+            self.watch_disk(self.data.figures.last_fsync, "took");
+        }
+        for capture::CaptureOutcome { group, index, result } in self.data.captures.take_outcomes() {
+            self.node.handle_captured(group, index, result.map(|file| *file.name()));
+        }
+        Ok(())
+    }
+
+    fn pass_network_events(&mut self) {
+        let mut occurred = std::mem::take(&mut self.incoming.occurred);
+        self.incoming.events.take(&mut occurred);
+        if let Some(arrivals) = &mut self.incoming.arrivals {
+            arrivals.pass(&mut occurred, Instant::now());
+        }
+        for event in occurred.drain(..) {
+            self.take_event(event);
+        }
+        self.incoming.occurred = occurred;
+    }
+
+    fn pass_calls(&mut self) -> Result<(), Stop> {
+        // Read before the inbox: the request that opens a woken group's port is then in the inbox or already handled.
+        let woken = std::mem::take(&mut *self.first.port.woken.lock());
+        self.take_inbox()?;
+        self.take_group_inboxes(woken)
+    }
+
+    fn ticked(&mut self) {
+        self.watch_disk(self.data.persister.busy_for(), "has been under way for");
+    }
+
+    fn carry_out(&mut self) -> Result<(), Stop> {
+        while let Some(output) = self.node.next_output() {
+            match output {
+                Output::Send { to, packet } => {
+                    if !self.send(to, &packet) {
+                        self.node.handle_unsent(to, &packet);
+                    }
+                }
+                Output::Write(task) => self.data.tasks.push(task),
+                Output::Deliver(group, completion) => self.deliver(group, completion),
+                Output::SendToClient { connection, answer } => self.send_to_client(connection, &answer),
+                Output::AnswerStatus { group, connection, call } => {
+                    let status = self.status_for_clients(group);
+                    let (index, status) = (status.application_applied, status.encode_to_vec());
+                    self.network.send_to_client(connection, Reply::Answered { call, index, answer: &status });
+                }
+                Output::RefuseClient { connection, reason } => {
+                    self.network.refuse_client(connection, Refusal::new(RefusalCode::Busy, reason));
+                }
+                Output::RedirectClients => self.network.redirect_clients(),
+                Output::LimitReached(limit) => self.network.limits().reached(limit),
+                Output::AnswerTool(token, end) => self.answer_tool(token, end),
+                Output::SendSnapshot { name, message } => self.send_snapshot(&name, &message),
+                Output::Capture { group, marker: Marker { index, term, meta } } => {
+                    let capture = self.data.captures.begin(group, index, term, meta.encode());
+                    self.deliver(group, Completion::Capture(capture));
+                }
+                Output::Restore(name) => {
+                    let file = self.data.snapshots.open(&name)?;
+                    self.deliver(name.group, Completion::Restore { file });
+                }
+                Output::CloseGroup { group, reason } => {
+                    self.groups.close(group, reason);
+                    self.end_backups_of(group);
+                }
+                Output::RemoveSnapshots { but } => self.data.remove_snapshots(self.id, but),
+                Output::LearnAddress { peer, source, address } => self.network.learn_address(peer, source, &address),
+                Output::StopDialling(peer) => self.network.stop_dialling(peer),
+                Output::ClearGuesses => self.network.clear_guesses(),
+                Output::HangUp(peer) => self.network.remove_peer(peer),
+                Output::Members => self.reported.is_old = true,
+                Output::Changes(changes) => {
+                    tracing::debug!(node = self.id, ?changes, "this node changes the members by itself");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write_batch(&mut self) {
+        self.data.write();
+    }
+
+    fn send_packets(&mut self) {
+        self.network.flush();
+    }
+
+    fn unapplied_bytes(&self, group: GroupId) -> Option<usize> {
+        self.port_of(group).filter(|_| !self.application_hangs()).map(|port| port.completions.unapplied_bytes())
+    }
+
+    fn unapplied_bytes_of_groups(&self) -> usize {
+        self.first.port.completions.unapplied_bytes_of_groups()
+    }
+
+    fn handed_out(&mut self, group: GroupId, has_withheld: bool) {
+        self.update_group_port(group, has_withheld);
+    }
+
+    fn send_completions(&mut self, has_ticked: bool) {
+        self.set_awaited_index();
+        self.show_status(has_ticked);
+        if !self.application_hangs() {
+            self.first.push();
+            self.groups.push();
+        }
+    }
+}
