@@ -1,7 +1,7 @@
 """A chat whose rooms survive their machine: run `python examples/chat.py 1`, and 2 and 3 in other terminals.
 
 Open http://127.0.0.1:8081/lobby and http://127.0.0.1:8082/lobby, or any other room. Kill one of the processes: the
-others have every message, and the chat continues there. There is no login: whoever reaches the server can write.
+others have every message, and the chat continues there. There is no login: every visitor can write.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ import aioraft.aiohttp
 from aioraft.objects import Local, Waiters
 
 MEMBERS = {1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"}
-ROOMS_MAX = 100  # each room costs every node some work, even if nobody writes
+ROOMS_MAX = 100  # each room costs every node some work, even without messages
 MESSAGES_MAX = 1000  # of a room: older ones are removed
 PAGE = """<!doctype html>
 <html lang="en">

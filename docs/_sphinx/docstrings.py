@@ -20,7 +20,7 @@ def setup(app: Sphinx) -> dict[str, bool]:
 
 
 def translate(_app: Sphinx, what: str, _name: str, _object: object, _options: object, lines: list[str]) -> None:
-    if what == "module":  # what follows tells of its inside
+    if what == "module":  # what follows describes its private modules
         lines[:] = lines[: next((place for place, line in enumerate(lines) if line.startswith("Inside, ")), None)]
     lines[:] = translated(lines)
 

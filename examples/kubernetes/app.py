@@ -23,7 +23,7 @@ import aioraft.aiohttp
 READY_TIMEOUT_S = 1.0
 """Shorter than the probe's timeout, so that the probe gets an answer with the reason."""
 DRAIN_S = 5.0
-"""How long pending requests may take after the pod was told to end. Then the node has `close_timeout` to close."""
+"""How long pending requests may take after SIGTERM. Then the node has `close_timeout` to close."""
 
 
 class Dictionary(aioraft.StateMachine[str | None]):
@@ -120,7 +120,7 @@ def admin_address(environment: dict[str, str]) -> tuple[str, int]:
 
 
 async def serve(environment: dict[str, str]) -> None:
-    """Run the pod until it is told to end (SIGTERM), or its node stops by itself."""
+    """Run the pod until SIGTERM, or until its node stops by itself."""
     state = Dictionary()
     node = make_node(state, environment)
     runner = web.AppRunner(make_app(node, state), shutdown_timeout=DRAIN_S)
@@ -153,7 +153,7 @@ async def run(node: aioraft.Node[str | None]) -> None:
 
 
 def main() -> None:
-    """Run this pod. The exit status is 0 if it was told to end, and 1 after an error."""
+    """Run this pod. The exit status is 0 after SIGTERM, and 1 after an error."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     try:
         asyncio.run(serve(dict(os.environ)))

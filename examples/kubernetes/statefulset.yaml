@@ -113,7 +113,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           lifecycle:
-            # The Service still sends requests for a moment after the pod was told to end.
+            # The Service still sends requests for a moment after the pod has begun to terminate.
             preStop:
               sleep: {seconds: 3} # needs Kubernetes 1.30
           resources:

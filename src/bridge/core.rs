@@ -161,7 +161,7 @@ impl Core {
     ///
     /// The nodes apply the client's commands. `state_machine.apply` only decodes their results: the `data` of each
     /// entry is a result that `aioraft._outcomes` has encoded. The session expires, and releases its locks, when the
-    /// cluster has not heard from the client for `session_ttl` seconds.
+    /// cluster has received nothing from the client for `session_ttl` seconds.
     ///
     /// With `group`, it is a client of another group than the first one. The tuple has the node or client on whose thread
     /// it runs and with which it ends, the group's number, and how errors call it.

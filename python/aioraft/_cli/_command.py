@@ -64,7 +64,7 @@ class ExitStatus(enum.IntEnum):
     """The exit status of a command. Scripts rely on these numbers: none of them ever gets another meaning."""
 
     OK = 0
-    UNWELL = 1
+    PROBLEM_FOUND = 1
     USAGE = 2
     UNREADABLE = 3
     UNREACHABLE = 4
@@ -81,7 +81,7 @@ class ExitStatus(enum.IntEnum):
 
 _MEANINGS = {
     ExitStatus.OK: "success",
-    ExitStatus.UNWELL: "a problem was found: no leader, or a data directory that a node would not start from",
+    ExitStatus.PROBLEM_FOUND: "a problem was found: no leader, or a data directory that a node would not start from",
     ExitStatus.USAGE: "the arguments are wrong",
     ExitStatus.UNREADABLE: "a file or directory cannot be used: missing, no permission, a newer format, or in use",
     ExitStatus.UNREACHABLE: (

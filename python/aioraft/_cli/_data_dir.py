@@ -54,7 +54,7 @@ def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
         raise CommandError(_unknown("/".join(arguments.group), report), ExitStatus.REFUSED)
     text = json.dumps(report, indent=2) + "\n" if arguments.json else sections(_parts(report))
     sys.stdout.write(text)
-    return ExitStatus.UNWELL if report["damage"] else ExitStatus.OK
+    return ExitStatus.PROBLEM_FOUND if report["damage"] else ExitStatus.OK
 
 
 _INSPECT = Subcommand(

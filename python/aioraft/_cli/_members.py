@@ -49,7 +49,7 @@ def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     figures = ask(arguments, _look, changes=False)
     text = json.dumps(figures, indent=2) + "\n" if arguments.json else sections(_parts(figures))
     sys.stdout.write(text)
-    return ExitStatus.UNWELL if figures["leader"] is None else ExitStatus.OK
+    return ExitStatus.PROBLEM_FOUND if figures["leader"] is None else ExitStatus.OK
 
 
 def _look(client: _core.AdminClient, timeout: float) -> StatusAnswer:

@@ -371,7 +371,7 @@ def show(watches: Watches, *, once: bool) -> ExitStatus:
     if once:
         width = console.width if console.is_terminal else sys.maxsize
         console.print(screen(cluster, history, width), soft_wrap=not console.is_terminal)
-        return ExitStatus.OK if cluster.trouble is None else ExitStatus.UNWELL
+        return ExitStatus.OK if cluster.trouble is None else ExitStatus.PROBLEM_FOUND
     with _single_keys(), Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
             live.update(screen(cluster, history, console.width), refresh=True)

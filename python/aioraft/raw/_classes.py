@@ -78,7 +78,7 @@ class MessageType(_Number):
     TRANSFER_LEADER = 13
     """Transfer the leadership to the node in `from_`. Internal, or sent by a follower that forwards the request."""
     TIMEOUT_NOW = 14
-    """A leader that transfers its leadership tells the receiver to start an election at once."""
+    """A leader that transfers its leadership sends this; the receiver starts an election at once."""
     READ_INDEX = 15
     """Request a read index. Internal, or sent by a follower to the leader."""
     READ_INDEX_RESP = 16

@@ -22,7 +22,7 @@ impl Engine {
         self.calls.proposals.add(token, command, deadline_ns);
     }
 
-    /// Nobody waits for these proposals any more. They may still be applied.
+    /// No caller waits for these proposals any more. They may still be applied.
     pub fn handle_abandoned(&mut self, is_abandoned: impl Fn(Token) -> bool) {
         self.calls.proposals.abandon(is_abandoned);
     }

@@ -42,7 +42,7 @@ impl GroupsChecker {
         }
         match self.calls.get(&number) {
             Some((called, Some(Ended::NotCommitted))) if *called == group => {
-                Err(format!("{number} was applied to group {group}, though its caller was told otherwise"))
+                Err(format!("{number} was applied to group {group}, though its call ended as not committed"))
             }
             Some((called, _)) if *called == group => Ok(()),
             called => Err(format!("{number} was applied to group {group}, and proposed to {called:?}")),
@@ -81,7 +81,7 @@ impl Checker for GroupsChecker {
                 let is_answered = matches!(how, Ended::Answered { .. } | Ended::AppliedWithoutResult { .. });
                 self.late.entry(*group).or_default().1 += u64::from(is_late && is_answered);
                 if *how == Ended::NotCommitted && self.places.contains_key(number) {
-                    return Err(format!("{number} was applied to group {group}, and its caller is told otherwise"));
+                    return Err(format!("{number} was applied to group {group}, and its call ends as not committed"));
                 }
             }
             _ => {}

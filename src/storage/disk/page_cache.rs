@@ -52,7 +52,7 @@ mod tests {
 
     use super::*;
 
-    /// Whether the file's first page is in memory; `None` if its file system does not tell, or is one in memory.
+    /// Whether the file's first page is in memory; `None` if its file system does not report that, or is one in memory.
     fn is_cached(file: &File) -> Option<bool> {
         const TMPFS: u64 = 0x0102_1994;
         if rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type as u64 == TMPFS) {

@@ -185,9 +185,9 @@ DAMAGES: dict[str, Callable[[pathlib.Path], None]] = {
 @pytest.mark.asyncio
 async def test_damage_is_said_as_the_node_says_it(harm: Callable[[pathlib.Path], None], data_dir: pathlib.Path) -> None:
     harm(data_dir)
-    report = looked(data_dir, status=Status.UNWELL)
+    report = looked(data_dir, status=Status.PROBLEM_FOUND)
     said = command("inspect", str(data_dir))
-    assert (said.returncode, said.stderr) == (Status.UNWELL, "")
+    assert (said.returncode, said.stderr) == (Status.PROBLEM_FOUND, "")
     assert re.search(rf"^damage +{re.escape(report['damage'][0])}$", said.stdout, re.MULTILINE)
     with pytest.raises(aioraft.FatalError) as refused:
         async with make_archive.node(data_dir, make_archive.Stock()) as node:
@@ -199,7 +199,7 @@ async def test_damage_is_said_as_the_node_says_it(harm: Callable[[pathlib.Path],
 async def test_a_log_that_lost_its_end_is_shown_as_far_as_it_goes(data_dir: pathlib.Path) -> None:
     whole = looked(data_dir)
     cut(data_dir)
-    report = looked(data_dir, status=Status.UNWELL)
+    report = looked(data_dir, status=Status.PROBLEM_FOUND)
     assert report["guard"]["found_batch"] < report["guard"]["durable_batch"]
     assert (report["node"], report["snapshots"]) == (whole["node"], whole["snapshots"])
     assert report["membership"]["committed"] is None

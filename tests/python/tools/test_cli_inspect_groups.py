@@ -131,21 +131,21 @@ async def test_of_a_damaged_directory_names_are_shown_as_far_as_they_are_known(
     data_dir = only_dir(tmp_path)
     first, of_late = sorted((data_dir / "snapshots").iterdir())
     flip(of_late, 20)
-    report = looked(data_dir, status=Status.UNWELL)
+    report = looked(data_dir, status=Status.PROBLEM_FOUND)
     assert set(by_name(report)) == {"sums/early", "sums/late"}
     assert report["damage"][0] in [it["problem"] for it in report["snapshots"]]
-    assert looked(data_dir, "--group", "sums/early", status=Status.UNWELL)["log"]["entries"]["application"] == 1
+    assert looked(data_dir, "--group", "sums/early", status=Status.PROBLEM_FOUND)["log"]["entries"]["application"] == 1
 
     flip(first, 20)
-    report = looked(data_dir, status=Status.UNWELL)
+    report = looked(data_dir, status=Status.PROBLEM_FOUND)
     early, late_ = report["groups"]
     assert (early["kind"], early["name"], late_["name"]) == (None, None, "late")
-    assert re.search(rf"\n +number {early['id']} +\d+ ", shown(data_dir, status=Status.UNWELL))
+    assert re.search(rf"\n +number {early['id']} +\d+ ", shown(data_dir, status=Status.PROBLEM_FOUND))
     refused = shown(data_dir, "--group", "sums/early", status=Status.REFUSED)
     assert "damage hides the names of 1" in refused
 
     os.truncate(max((data_dir / "log").glob("*.raftlog")), 100)
-    assert "damage" in shown(data_dir, status=Status.UNWELL)
+    assert "damage" in shown(data_dir, status=Status.PROBLEM_FOUND)
 
 
 async def test_a_group_elsewhere_is_said_to_have_no_copy_here(

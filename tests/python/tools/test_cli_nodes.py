@@ -177,7 +177,7 @@ async def test_a_node_without_a_leader_is_unwell_and_says_what_is_missing(tmp_pa
         )
         async with node:
             done = await run("status", "--node", address, cluster=())
-            assert (done.returncode, done.stderr) == (Status.UNWELL, "")
+            assert (done.returncode, done.stderr) == (Status.PROBLEM_FOUND, "")
             assert re.search(r"role +forming in term 1; no leader is known\n", done.stdout)
             assert re.search(rf"trouble +.*missing: node 2: connecting to {missing} failed", done.stdout)
             assert re.search(r"voters +1 of 2 are connected: no majority.* see `aioraft recover`\n", done.stdout)

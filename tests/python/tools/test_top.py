@@ -291,7 +291,7 @@ def test_it_shows_that_a_node_is_killed_and_that_the_quorum_is_lost(served: list
         third.end(signal.SIGKILL)
         it.until("the quorum is lost: 1 of 3 voters runs")
         done = command("top", "--once", "--node", first.address)
-        assert (done.returncode, done.stderr) == (Status.UNWELL, "")
+        assert (done.returncode, done.stderr) == (Status.PROBLEM_FOUND, "")
         assert "the quorum is lost" in done.stdout
         for one in (second, third):
             one.start()

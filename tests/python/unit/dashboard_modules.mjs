@@ -79,7 +79,7 @@ const states = (streams) => Object.fromEntries(view(streams).nodes.map(({ id, he
 test("a client's page says who leads and which node serves it, and claims nothing of the others", () => {
   for (const host of [1, 2]) {
     const streams = open(client(host));
-    const { verdict, nodes, members, tellers, names } = view(streams);
+    const { verdict, nodes, members, reporters, names } = view(streams);
     assert.equal(verdict.kind, "well");
     assert.equal(verdict.headline, "Node 1 leads");
     assert.match(verdict.detail, new RegExp(`^Node 1 leads\\. Node ${host} serves this client\\.`));
@@ -87,7 +87,7 @@ test("a client's page says who leads and which node serves it, and claims nothin
     assert.deepEqual(states(streams)[3], ["unknown", "not known here"]);
     assert.deepEqual(nodes.map(({ role }) => role), ["leader", null, null]);
     assert.deepEqual(members.map(({ votes }) => votes), [null, null, null]);
-    assert.equal(names.all(tellers), "this client");
+    assert.equal(names.all(reporters), "this client");
     sources = [];
   }
 });
@@ -104,7 +104,7 @@ test("a node's state is old when its URL reaches another node", () => {
   say(reconnect(), node(2, { role: "leader", term: 2, leader: 2, down: [1] }));
   assert.deepEqual(states(streams)[1], ["bad", "does not run"]);
   assert.equal(view(streams).verdict.headline, "2 of 3 voters: one more failure stops writes");
-  assert.deepEqual(view(streams).tellers, [2]);
+  assert.deepEqual(view(streams).reporters, [2]);
 });
 
 test("a node's state is old while its new process has not started it", () => {
@@ -183,7 +183,7 @@ test("plots go on when a node's clock is set", () => {
     }
   };
   for (const ahead_s of [10, 0, 20]) run(20, ahead_s);
-  const rates = series(streams.heard, 50, now_s()).points.map(({ rate }) => Math.round(rate));
+  const rates = series(streams.received, 50, now_s()).points.map(({ rate }) => Math.round(rate));
   assert.deepEqual(rates, rates.map(() => 100));
 });
 
@@ -194,7 +194,7 @@ test("a client's plot of writes is steady, although it learns of them now and th
     const commit = second - (second % 2) + 1; // as if it had learned of two seconds at once
     say(sources[0], client(1), { samples: [{ at: now_s(), commit: commit * 100, latencies: [0, 0] }] });
   }
-  const rates = series(streams.heard, 20, now_s()).points.map(({ rate }) => rate);
+  const rates = series(streams.received, 20, now_s()).points.map(({ rate }) => rate);
   for (const rate of rates) assert.ok(rate > 70 && rate < 130, `${rates}`);
 });
 

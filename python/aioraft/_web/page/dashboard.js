@@ -50,11 +50,11 @@ function show() {
   for (const table of [showNodes, showMembers, showLeaderships, showLocks]) table(shown);
   groups.show(shown.groups, shown.names);
 
-  const data = series(streams.heard, span_s, now_s());
+  const data = series(streams.received, span_s, now_s());
   const marks = shown.leaderships.map(({ at, leader }) => ({ at, name: shown.names.short(leader).slice(0, 8) }));
   for (const plot of plots) plot.update(data, marks);
-  const told = shown.tellers.length ? `As told by ${shown.names.all(shown.tellers)} at ${clock(now_s())}.` : "";
-  text(byId("sources"), `aioraft ${shown.version}. ${told}`);
+  const origin = shown.reporters.length ? `As reported by ${shown.names.all(shown.reporters)} at ${clock(now_s())}.` : "";
+  text(byId("sources"), `aioraft ${shown.version}. ${origin}`);
   byId("figures").hidden = false; // all at once, so that nothing moves down later
 }
 
@@ -73,7 +73,7 @@ function showNodes({ nodes, names }) {
     count(node.applied),
     count(node.commit),
     count(node.term),
-  ]), "This process is a client of the cluster, and has not been told of any node.");
+  ]), "This process is a client of the cluster, and knows no node yet.");
 }
 
 function showMembers({ members, names }) {
@@ -99,8 +99,8 @@ function showLeaderships({ leaderships, names }) {
   ]), "No leader has been seen since these nodes began.");
 }
 
-function showLocks({ locks: told, clients, names }) {
-  const { locks, found, held, more } = search.find(told);
+function showLocks({ locks: listed, clients, names }) {
+  const { locks, found, held, more } = search.find(listed);
   const none = search.text ? "No lock, holder or client is like that." : "Nothing is locked.";
   fill(byId("locks"), locks.map((lock) => [
     lock.name,

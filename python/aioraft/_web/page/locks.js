@@ -1,7 +1,7 @@
 // Who holds locks. The nodes always send the first hundred. If there are more, or the reader searches, the page asks
 // one of the nodes.
 
-const TOLD = 100;
+const LISTED_MAX = 100;
 const ASK_MS = 3000;
 
 export class Locks {
@@ -17,13 +17,13 @@ export class Locks {
   }
 
   // Returns {locks, found, held, more}: `found` is how many locks match the search, `held` how many there are.
-  find(told) {
-    this.isAsking = this.text !== "" || told.length >= TOLD;
-    if (!this.isAsking) return { locks: told, found: told.length, held: told.length, more: false };
+  find(listed) {
+    this.isAsking = this.text !== "" || listed.length >= LISTED_MAX;
+    if (!this.isAsking) return { locks: listed, found: listed.length, held: listed.length, more: false };
     if (this.answer?.text === this.text) return this.answer;
     const words = this.text.toLowerCase();
-    const locks = told.filter((one) => `${one.kind} ${one.name} ${one.note}`.toLowerCase().includes(words));
-    return { locks, found: locks.length, held: told.length, more: told.length >= TOLD };
+    const locks = listed.filter((one) => `${one.kind} ${one.name} ${one.note}`.toLowerCase().includes(words));
+    return { locks, found: locks.length, held: listed.length, more: listed.length >= LISTED_MAX };
   }
 
   async ask() {

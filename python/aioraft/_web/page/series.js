@@ -7,16 +7,16 @@ const GAP_S = 3; // nodes send a sample every second: if two are further apart, 
 const CLIENT_S = 5; // a client learns the commit index only now and then, so its rate is an average over this time
 
 // Returns {span_s, until_s, points}. Each of `points` is {at, rate, p50, p99}; null means not known.
-export function series(heard, span_s, until_s) {
+export function series(received, span_s, until_s) {
   const width_s = Math.max(1, span_s / POINTS);
   // Each point is at a round time, so it keeps its values while it moves to the left.
   const last = Math.floor(until_s / width_s);
   const first = last - Math.floor(span_s / width_s);
-  const nodes = [...heard.values()].map(({ samples }) => samples);
-  const bounds_s = [...heard.values()].find(({ state }) => state.latency_bounds_s.length)?.state.latency_bounds_s ?? [];
+  const nodes = [...received.values()].map(({ samples }) => samples);
+  const bounds_s = [...received.values()].find(({ state }) => state.latency_bounds_s.length)?.state.latency_bounds_s ?? [];
   const counts = latencies(nodes, bounds_s, first, last, width_s);
   const commitOf = (at) => highest(nodes.map((samples) => commitAt(samples, at)));
-  const over_s = [...heard.keys()].every(isClient) ? Math.max(width_s, CLIENT_S) : width_s;
+  const over_s = [...received.keys()].every(isClient) ? Math.max(width_s, CLIENT_S) : width_s;
   const points = [];
   for (let place = first; place <= last; place += 1) {
     const at = place * width_s;

@@ -23,7 +23,7 @@ export class Streams {
     this.mount = mount;
     this.changed = changed;
     this.streams = new Map(); // by URL
-    this.heard = new Map(); // by node: its last state, when it came, and its samples, oldest first
+    this.received = new Map(); // by node: its last state, when it came, and its samples, oldest first
     this.open("");
     // A browser opens at most six connections to one address, for all its tabs. So a hidden page keeps none open, and
     // only asks for the status now and then, for its title.
@@ -38,8 +38,8 @@ export class Streams {
   // The state of a node, or null if it does not answer.
   live(id) {
     // A URL may reach another node than before, behind a load balancer, or a process whose node has not started yet.
-    const isTold = [...this.streams.values()].some(({ tells }) => tells === id);
-    return (isTold && this.heard.get(id)?.state) || null;
+    const isSent = [...this.streams.values()].some(({ sends }) => sends === id);
+    return (isSent && this.received.get(id)?.state) || null;
   }
 
   get own() {
@@ -51,13 +51,13 @@ export class Streams {
     return this.running()[0]?.url ?? "";
   }
 
-  // The URLs of the pages of all nodes that can tell of groups, which clients cannot.
+  // The URLs of the pages of all nodes that can list groups, which clients cannot.
   get pages() {
-    return this.running().filter(({ tells }) => this.live(tells).node.role !== "client").map(({ url }) => url);
+    return this.running().filter(({ sends }) => this.live(sends).node.role !== "client").map(({ url }) => url);
   }
 
   running() {
-    return [...this.streams.values()].filter(({ tells }) => this.runs(tells));
+    return [...this.streams.values()].filter(({ sends }) => this.runs(sends));
   }
 
   // Whether a node answers, and has not ended.
@@ -68,8 +68,8 @@ export class Streams {
 
   open(url) {
     if (this.streams.has(url)) return;
-    // `id` is the last node whose state it sent, and `tells` the one whose state it sends now.
-    const stream = { url, isUp: false, id: null, tells: null, downSince: now_s() };
+    // `id` is the last node whose state it sent, and `sends` the one whose state it sends now.
+    const stream = { url, isUp: false, id: null, sends: null, downSince: now_s() };
     this.streams.set(url, stream);
     this.connect(stream);
   }
@@ -91,7 +91,7 @@ export class Streams {
       clearInterval(watching);
     };
     source.onerror = () => this.lose(stream);
-    source.onmessage = (event) => this.hear(stream, JSON.parse(event.data));
+    source.onmessage = (event) => this.receive(stream, JSON.parse(event.data));
   }
 
   async look(stream) {
@@ -105,7 +105,7 @@ export class Streams {
     try {
       const node = await (await fetch(`${stream.url}status`, { signal: asking.signal, cache: "no-store" })).json();
       if (isOver) return;
-      const before = this.heard.get(node.id)?.state;
+      const before = this.received.get(node.id)?.state;
       const nothing = { locks: [], clients: {}, leaderships: [], latency_bounds_s: [], is_leaving: false };
       this.take(stream, { ...(before ?? nothing), node, samples: [] });
       this.again(stream, LOOK_MS);
@@ -120,7 +120,7 @@ export class Streams {
     stream.end();
     if (stream.isUp) {
       stream.isUp = false;
-      stream.tells = null;
+      stream.sends = null;
       stream.downSince = now_s();
       this.changed();
     }
@@ -132,7 +132,7 @@ export class Streams {
     stream.end = () => clearTimeout(waiting);
   }
 
-  hear(stream, state) {
+  receive(stream, state) {
     stream.heardAt = Date.now();
     // The nodes' clocks may differ, so all times are converted to this browser's. The fastest message is most exact, but
     // only among the last ones: clocks drift, and are set.
@@ -148,12 +148,12 @@ export class Streams {
     stream.isUp = true;
     const { id, trouble, error } = state.node;
     stream.trouble = trouble ?? error; // a node that has not started yet sends only this
-    stream.tells = id ?? null;
+    stream.sends = id ?? null;
     if (id != null) {
       stream.id = id;
       state.node.peers = peersOf(state.node);
-      const samples = joined(this.heard.get(id)?.samples ?? [], state.samples);
-      this.heard.set(id, { state, at: now_s(), samples });
+      const samples = joined(this.received.get(id)?.samples ?? [], state.samples);
+      this.received.set(id, { state, at: now_s(), samples });
       for (const peer of state.node.peers) {
         const url = pageOf(peer, this.mount);
         if (url && peer.id !== this.own.id) this.open(url);
@@ -166,7 +166,7 @@ export class Streams {
 export const hasEnded = ({ node }) => ENDED.includes(node.role);
 
 // Returns what a node knows of the others, with null for what it cannot know: a client is connected to one node only, and
-// is not told who votes; a closed node is connected to none.
+// does not know who votes; a closed node is connected to none.
 function peersOf({ role, peers }) {
   if (role === "client") return peers.map((peer) => ({ ...peer, votes: null, connected: peer.connected || null }));
   return ENDED.includes(role) ? peers.map((peer) => ({ ...peer, connected: null })) : peers;

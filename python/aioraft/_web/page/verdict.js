@@ -123,11 +123,11 @@ function votersOf(members) {
 
 // Whether a member follows the leader, so that its vote counts. That this page reaches a node does not mean that the
 // leader does.
-function follows(id, { streams, leader, lead, teller }) {
+function follows(id, { streams, leader, lead, reporter }) {
   const own = streams.live(id)?.node;
   if (own && own.leader !== leader) return false;
   if (id === leader || (own && !lead)) return true;
-  return teller.node.peers.some((peer) => peer.id === id && peer.connected);
+  return reporter.node.peers.some((peer) => peer.id === id && peer.connected);
 }
 
 function leads({ leader, history, names }, term) {

@@ -9,7 +9,7 @@ const UNNAMED = "default"; // the name of a cluster by default
 const LAG_OF_A_BUSY_NODE = 5000; // entries that are on their way at some ten thousand proposals a second
 
 export function view(streams) {
-  const states = [...streams.heard.values()].map(({ state }) => state);
+  const states = [...streams.received.values()].map(({ state }) => state);
   const live = states.filter(({ node }) => streams.live(node.id));
   const known = live.length ? live : states;
   if (!known.length) return null;
@@ -19,11 +19,11 @@ export function view(streams) {
   const leader = newest.node.leader ?? null;
   const elected = leader == null ? null : streams.live(leader);
   const lead = elected?.node.role === "leader" ? elected : null; // it may have closed, or not know yet that it leads
-  const teller = lead ?? newest;
+  const reporter = lead ?? newest;
   const history = leaderships(known, streams);
-  const members = membersOf(teller);
+  const members = membersOf(reporter);
   const names = new Names(members);
-  const cluster = { streams, live, newest, leader, lead, teller, history, names };
+  const cluster = { streams, live, newest, leader, lead, reporter, history, names };
   return {
     name: newest.node.cluster === UNNAMED ? "aioraft" : newest.node.cluster,
     version: newest.node.version,
@@ -33,10 +33,10 @@ export function view(streams) {
     nodes: members.map((member) => nodeOf(member, cluster)),
     members,
     leaderships: history,
-    locks: teller.locks,
-    clients: isClient(teller.node.id) ? {} : (teller.clients ?? {}), // a client knows of no others
-    groups: teller.node.groups,
-    tellers: live.map(({ node }) => node.id).sort((one, other) => one - other),
+    locks: reporter.locks,
+    clients: isClient(reporter.node.id) ? {} : (reporter.clients ?? {}), // a client knows of no others
+    groups: reporter.node.groups,
+    reporters: live.map(({ node }) => node.id).sort((one, other) => one - other),
   };
 }
 
@@ -75,9 +75,9 @@ function changes({ live, lead, names }, members) {
 function nodeOf(member, cluster) {
   const { streams, names } = cluster;
   const own = streams.live(member.id)?.node;
-  const teller = cluster.teller.node;
-  const peer = teller.peers.find(({ id }) => id === member.id);
-  const unsent = peer?.connected && peer.matched != null ? Math.max(0, teller.last_index - peer.matched) : null;
+  const reporter = cluster.reporter.node;
+  const peer = reporter.peers.find(({ id }) => id === member.id);
+  const unsent = peer?.connected && peer.matched != null ? Math.max(0, reporter.last_index - peer.matched) : null;
   if (own) {
     // Entries that its disk lacks, as the leader knows, and entries that its application has not applied.
     const lag = (unsent ?? 0) + Math.max(0, own.commit - own.python_applied);
@@ -97,16 +97,16 @@ function nodeOf(member, cluster) {
     return { id: member.id, role: own.role, term: own.term, commit: own.commit, applied: own.python_applied, lag, health };
   }
   // The node does not answer this page: show what the leader, or another node, knows of it.
-  const { health, isUp } = told(peer, teller, cluster);
+  const { health, isUp } = asReported(peer, reporter, cluster);
   const role = member.id === cluster.leader && isUp !== false ? "leader"
     : !isUp || member.votes == null ? null
     : member.votes ? "follower" : "learner";
   return { id: member.id, role, term: null, commit: null, applied: null, lag: unsent, health };
 }
 
-function told(peer, teller, { live, names }) {
+function asReported(peer, reporter, { live, names }) {
   if (live.length && peer?.connected) {
-    const by = teller.role === "client" ? "serves this client" : `connected to ${names.short(teller.id)}`;
+    const by = reporter.role === "client" ? "serves this client" : `connected to ${names.short(reporter.id)}`;
     return { isUp: true, health: ["well", by] };
   }
   if (live.length && peer?.connected === null) return { isUp: null, health: ["unknown", "not known here"] };
@@ -118,10 +118,10 @@ function told(peer, teller, { live, names }) {
 // `until`, when the last node lost it: Infinity if it still leads, null if that is not known.
 function leaderships(known, streams) {
   const terms = new Map();
-  for (const { node, leaderships: told } of known) {
-    for (const [place, { at, term, leader }] of told.entries()) {
+  for (const { node, leaderships: terms } of known) {
+    for (const [place, { at, term, leader }] of terms.entries()) {
       if (leader == null) continue;
-      const until = told[place + 1]?.at ?? lastSeen(node, streams);
+      const until = terms[place + 1]?.at ?? lastSeen(node, streams);
       const before = terms.get(term);
       terms.set(term, { term, leader, at: Math.min(at, before?.at ?? at), until: latest(until, before?.until) });
     }
@@ -132,7 +132,7 @@ function leaderships(known, streams) {
 
 function lastSeen({ id, role, leader }, streams) {
   if (role === "client" && leader == null) return null; // no node serves it
-  return streams.live(id) ? Infinity : streams.heard.get(id).at;
+  return streams.live(id) ? Infinity : streams.received.get(id).at;
 }
 
 const latest = (one, other) => (one == null || other == null ? (one ?? other ?? null) : Math.max(one, other));
