@@ -64,12 +64,7 @@ use crate::python::logging::Loggers;
 #[pyclass(frozen, weakref, module = "aioraft._core")]
 pub struct Core {
     pub(super) owner: Owner,
-    pub(super) node_id: u64,
-    takes_snapshots: bool,
-    /// A client has no state machine of its own.
-    is_client: bool,
-    /// Set for a group besides the first one.
-    pub(super) group_name: Option<String>,
+    pub(super) identity: CoreIdentity,
     /// The node or client on whose thread this client of a group runs, and its number among the groups there.
     host: Option<(Py<Self>, u64)>,
     /// The other groups of this node.
@@ -82,9 +77,25 @@ pub struct Core {
     pub(super) port: OnceLock<Port>,
     /// The context in which `apply` runs: a copy of the one in which the node was started.
     pub(super) context: OnceLock<Py<PyAny>>,
-    pub(super) is_draining: AtomicBool,
-    is_applying: AtomicBool,
+    pub(super) inside: Inside,
     pub(super) state: Mutex<State>,
+}
+
+/// What a `Core` stands for: a node, a client, or either of them in another group.
+pub(super) struct CoreIdentity {
+    pub node_id: u64,
+    takes_snapshots: bool,
+    /// A client has no state machine of its own.
+    is_client: bool,
+    /// Set for a group besides the first one.
+    pub group_name: Option<String>,
+}
+
+/// Which of a `Core`'s callbacks are running. Python code in them may call the `Core` again.
+#[derive(Default)]
+pub(super) struct Inside {
+    pub is_draining: AtomicBool,
+    is_applying: AtomicBool,
 }
 
 /// Marks that `apply` is running, until this guard is dropped.
@@ -186,7 +197,7 @@ impl Core {
         };
         let mut core =
             Self::idle(&r#loop.0, Settings::read(config)?.into(), 0, state_machine, false, false, Arc::new(waker))?;
-        core.is_client = true;
+        core.identity.is_client = true;
         if let Some((host, _)) = &host {
             core.logs.queue = Arc::clone(&host.get().logs.queue);
         }
@@ -209,7 +220,7 @@ impl Core {
         core.state.get_mut().lifecycle.options = Some(match group {
             None => Start::Client(Box::new(options)),
             Some((host, group, name)) => {
-                core.group_name = Some(name);
+                core.identity.group_name = Some(name);
                 let options = client::ClientOptions { group: Some(group), ..options };
                 Start::Beside(Box::new(options), Arc::clone(&host.get().running(r#loop.0.py())?.inbox))
             }
@@ -417,7 +428,7 @@ impl Core {
     #[pyo3(signature = (timeout: "float | None"))]
     fn snapshot<'py>(&self, py: Python<'py>, timeout: Option<f64>) -> PyResult<FutureOf<'py, u64>> {
         self.port_for_call(py)?;
-        if !self.takes_snapshots {
+        if !self.identity.takes_snapshots {
             return Err(SnapshotError::new_err(
                 "the state machine has no snapshot(), so the log is kept whole: override snapshot() and restore()",
             ));
@@ -526,7 +537,7 @@ impl Core {
         if port.cursor.applied() > beyond {
             return Ok(self.futures.resolved(py, py.None())?.into());
         }
-        if self.is_client {
+        if self.identity.is_client {
             port.inbox.request(Request::Follow);
         }
         self.wait_until(py, beyond.saturating_add(1), |state| &mut state.cursor_waiters)
@@ -732,10 +743,7 @@ impl Core {
     ) -> PyResult<Self> {
         Ok(Self {
             owner: Owner::current(),
-            node_id,
-            takes_snapshots: snapshots,
-            is_client: false,
-            group_name: None,
+            identity: CoreIdentity { node_id, takes_snapshots: snapshots, is_client: false, group_name: None },
             host: None,
             groups: GroupCores::default(),
             settings,
@@ -748,8 +756,7 @@ impl Core {
             machine: Machine::new(state_machine, batch)?,
             port: OnceLock::new(),
             context: OnceLock::new(),
-            is_draining: AtomicBool::new(false),
-            is_applying: AtomicBool::new(false),
+            inside: Inside::default(),
             state: Mutex::default(),
         })
     }
@@ -795,10 +802,10 @@ impl Core {
 
     /// The name of this node, client or group in errors.
     pub(super) fn name(&self) -> String {
-        match &self.group_name {
+        match &self.identity.group_name {
             Some(name) => name.clone(),
-            None if self.is_client => "the client".into(),
-            None => format!("node {}", self.node_id),
+            None if self.identity.is_client => "the client".into(),
+            None => format!("node {}", self.identity.node_id),
         }
     }
 
@@ -815,7 +822,7 @@ impl Core {
     fn last_status(&self) -> Status {
         let mut last_status = match self.port.get() {
             Some(port) => port.status.lock().clone(),
-            None => Status { id: self.node_id, role: "forming", ..Default::default() },
+            None => Status { id: self.identity.node_id, role: "forming", ..Default::default() },
         };
         if let Some(role) = self.state.lock().lifecycle.last_role() {
             status::clear_connections(&mut last_status, role);
@@ -866,7 +873,7 @@ impl Core {
     /// Checks that the caller may wait for a future.
     fn check_call(&self, py: Python<'_>) -> PyResult<()> {
         self.check_loop(py)?;
-        if self.is_applying.load(Ordering::Relaxed) {
+        if self.inside.is_applying.load(Ordering::Relaxed) {
             return Err(ReentrantCallError::new_err(
                 "this call was made inside apply, and would wait for apply itself: return from apply first, \
                  and make the call from a task",
@@ -984,8 +991,8 @@ impl Core {
 
     /// Refuses calls that would wait, until the guard is dropped.
     pub(super) fn enter_apply(&self) -> InsideApply<'_> {
-        self.is_applying.store(true, Ordering::Relaxed);
-        InsideApply(&self.is_applying)
+        self.inside.is_applying.store(true, Ordering::Relaxed);
+        InsideApply(&self.inside.is_applying)
     }
 }
 

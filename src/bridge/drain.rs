@@ -89,7 +89,7 @@ pub fn run(this: &Bound<'_, Core>) -> PyResult<()> {
     let Some(port) = core.port.get() else { return Ok(()) };
     // This happens if `apply` runs another event loop, which then calls the drain. The outer call handles the
     // completions.
-    if core.is_draining.swap(true, Ordering::Relaxed) {
+    if core.inside.is_draining.swap(true, Ordering::Relaxed) {
         return Ok(());
     }
     let done = Drain {
@@ -103,7 +103,7 @@ pub fn run(this: &Bound<'_, Core>) -> PyResult<()> {
         for_event_loop: None,
     }
     .run(this);
-    core.is_draining.store(false, Ordering::Relaxed);
+    core.inside.is_draining.store(false, Ordering::Relaxed);
     done
 }
 

@@ -62,11 +62,13 @@ pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned
         },
         max_unapplied_bytes: options.tuning.max_unapplied_bytes,
         index: newest.as_ref().map_or(held, |file| file.head().index),
-        newest,
-        captures: Captures::new(options.id, store.clone(), waker, options.dispatch.clone()),
-        store,
-        is_capturing: false,
-        snapshotting: Vec::new(),
+        snapshots: EchoSnapshots {
+            newest,
+            captures: Captures::new(options.id, store.clone(), waker, options.dispatch.clone()),
+            store,
+            is_capturing: false,
+            snapshotting: Vec::new(),
+        },
         close_at_ns: None,
         out: Vec::new(),
     };
@@ -152,6 +154,13 @@ struct Echo {
     history: History,
     max_unapplied_bytes: usize,
     index: u64,
+    snapshots: EchoSnapshots,
+    close_at_ns: Option<u64>,
+    out: Vec<Completion>,
+}
+
+/// The snapshots of the echo's application.
+struct EchoSnapshots {
     /// The snapshot to restore at the start.
     newest: Option<Arc<dyn SnapshotFile>>,
     captures: Captures,
@@ -159,8 +168,6 @@ struct Echo {
     is_capturing: bool,
     /// Calls that wait for the snapshot.
     snapshotting: Vec<Undecided>,
-    close_at_ns: Option<u64>,
-    out: Vec<Completion>,
 }
 
 impl Echo {
@@ -171,7 +178,7 @@ impl Echo {
             Ok((_listener, address)) => {
                 tracing::info!(%address, members = if self.is_alone { 1 } else { 2 }, "the echo has started");
                 self.out.push(Completion::Listening { address });
-                self.out.extend(self.newest.take().map(|file| Completion::Restore { file }));
+                self.out.extend(self.snapshots.newest.take().map(|file| Completion::Restore { file }));
                 self.lead();
                 self.serve();
             }
@@ -238,9 +245,9 @@ impl Echo {
                 }
                 Request::Snapshot { token, deadline_ns } => {
                     self.commit();
-                    self.snapshotting.push(Undecided { token, deadline_ns });
-                    if !std::mem::replace(&mut self.is_capturing, true) {
-                        let capture = self.captures.begin(FIRST_GROUP, self.index, TERM, Vec::new());
+                    self.snapshots.snapshotting.push(Undecided { token, deadline_ns });
+                    if !std::mem::replace(&mut self.snapshots.is_capturing, true) {
+                        let capture = self.snapshots.captures.begin(FIRST_GROUP, self.index, TERM, Vec::new());
                         self.out.push(Completion::Capture(capture));
                     }
                 }
@@ -303,19 +310,21 @@ impl Echo {
     }
 
     fn take_outcomes(&mut self) {
-        for outcome in self.captures.take_outcomes() {
-            self.is_capturing = false;
+        for outcome in self.snapshots.captures.take_outcomes() {
+            self.snapshots.is_capturing = false;
             let index = outcome.index;
             if let Ok(file) = &outcome.result {
                 self.history.compact(index);
                 // If this fails, the older files stay until the next snapshot.
-                let _ = self.store.retain(&[*file.name()]);
+                let _ = self.snapshots.store.retain(&[*file.name()]);
             }
             let failure = outcome.result.err().map(|reason| Failure::Snapshot { reason });
-            self.out.extend(self.snapshotting.drain(..).map(|Undecided { token, .. }| match failure.clone() {
-                None => Completion::Ended(token, CallEnd::Snapshot(index)),
-                Some(failure) => Completion::Ended(token, CallEnd::Failed(failure)),
-            }));
+            self.out.extend(self.snapshots.snapshotting.drain(..).map(
+                |Undecided { token, .. }| match failure.clone() {
+                    None => Completion::Ended(token, CallEnd::Snapshot(index)),
+                    Some(failure) => Completion::Ended(token, CallEnd::Failed(failure)),
+                },
+            ));
         }
     }
 
@@ -339,7 +348,7 @@ impl Echo {
     }
 
     fn expire(&mut self) {
-        let calls = self.without_majority.iter().chain(&self.snapshotting);
+        let calls = self.without_majority.iter().chain(&self.snapshots.snapshotting);
         if calls.filter_map(|call| call.deadline_ns).next().is_none() {
             return;
         }
@@ -348,23 +357,23 @@ impl Echo {
             let failure = Failure::TimedOutUnsent { reason: NO_MAJORITY.into() };
             self.out.push(Completion::Ended(token, CallEnd::Failed(failure)));
         }
-        for token in take_expired(&mut self.snapshotting, now_ns) {
+        for token in take_expired(&mut self.snapshots.snapshotting, now_ns) {
             self.out.push(Completion::Ended(token, CallEnd::Failed(Failure::TimedOut)));
         }
     }
 
     fn next_deadline_ns(&self) -> Option<u64> {
-        let calls = self.without_majority.iter().chain(&self.snapshotting);
+        let calls = self.without_majority.iter().chain(&self.snapshots.snapshotting);
         calls.filter_map(|call| call.deadline_ns).chain(self.close_at_ns).min()
     }
 
     fn is_drained(&self) -> bool {
-        self.waiting.is_empty() && self.without_majority.is_empty() && self.snapshotting.is_empty()
+        self.waiting.is_empty() && self.without_majority.is_empty() && self.snapshots.snapshotting.is_empty()
     }
 
     fn end(&mut self) {
         let waiting = self.waiting.drain(..).map(|proposal| proposal.token);
-        let without_majority = self.without_majority.drain(..).chain(self.snapshotting.drain(..));
+        let without_majority = self.without_majority.drain(..).chain(self.snapshots.snapshotting.drain(..));
         let tokens = waiting.chain(without_majority.map(|call| call.token));
         self.out.extend(tokens.map(|token| Completion::Ended(token, CallEnd::Failed(Failure::ClosedUnsent))));
         self.stop(None);

@@ -224,16 +224,24 @@ impl Groups {
         let number = next_number();
         let waker = Arc::new(node.waker_of_group(number));
         let event_loop = node.futures.event_loop(py);
-        let mut core =
-            Core::idle(event_loop, Arc::clone(&node.settings), node.node_id, state_machine, batch, snapshots, waker)?;
+        let mut core = Core::idle(
+            event_loop,
+            Arc::clone(&node.settings),
+            node.identity.node_id,
+            state_machine,
+            batch,
+            snapshots,
+            waker,
+        )?;
         core.machine.group = Some(name.clone());
-        core.group_name = Some(name);
+        core.identity.group_name = Some(name);
         core.logs.queue = Arc::clone(&node.logs.queue);
         core.state.get_mut().lifecycle.phase = Phase::Running;
         if let Some(context) = node.context.get() {
             core.context.get_or_init(|| context.clone_ref(py));
         }
-        let port_of_group = port.of_group(group, node.node_id, Box::new(LoopWakerHandle(Arc::clone(&core.waker))));
+        let port_of_group =
+            port.of_group(group, node.identity.node_id, Box::new(LoopWakerHandle(Arc::clone(&core.waker))));
         core.port.get_or_init(|| port_of_group.clone());
         let core = Py::new(py, core)?;
         node.groups.add(number, core.clone_ref(py));

@@ -152,12 +152,12 @@ impl Core {
         if cause.is_some_and(|cause| !cause.is_instance_of::<PyException>(py)) {
             return;
         }
-        let who = match &self.group_name {
+        let who = match &self.identity.group_name {
             Some(group) => format!("this node's copy of {group}"),
             None => self.name(),
         };
         let arguments = ("%s has stopped: %s", who, message);
-        self.logs.loggers.error(py, "node", arguments, ("node", self.node_id), cause);
+        self.logs.loggers.error(py, "node", arguments, ("node", self.identity.node_id), cause);
     }
 
     /// Handles the driver's last completion.

@@ -248,7 +248,7 @@ impl Driver {
     /// closed.
     async fn run(mut self) -> Option<Fatal> {
         let outcome = loop {
-            match catch_unwind(AssertUnwindSafe(|| self.run_round())) {
+            match catch_unwind(AssertUnwindSafe(|| self.round())) {
                 Ok(Ok(ControlFlow::Continue(()))) => self.wait().await,
                 Ok(Ok(ControlFlow::Break(()))) => break None,
                 Ok(Err(Stop::Ended(ended))) => {
@@ -302,7 +302,7 @@ impl Driver {
         }
     }
 
-    fn run_round(&mut self) -> Result<ControlFlow<()>, Stop> {
+    fn round(&mut self) -> Result<ControlFlow<()>, Stop> {
         if self.options.faults.as_ref().is_some_and(|faults| faults.crashes(self.id)) {
             return Err(Stop::Crashed);
         }

@@ -68,13 +68,17 @@ struct Writes {
     pub is_commit_behind: bool,
 }
 
-/// The connected peers.
+/// What the node has reported of the peers.
 #[derive(Debug, Default)]
 struct Peers {
-    /// Their ids.
+    /// The connected ones.
     pub routes: BTreeSet<NodeId>,
     /// The longest command that each of them accepts as the leader, if it has reported that.
     pub entry_limits: BTreeMap<NodeId, u64>,
+    /// Commands that they have forwarded since the last poll.
+    pub forwarded: Vec<Command>,
+    /// Members that have left all other groups.
+    pub departed: BTreeSet<NodeId>,
 }
 
 /// One node's part in one Raft group.
@@ -94,13 +98,7 @@ pub struct Engine {
     snapshots: Snapshots,
     writes: Writes,
     peers: Peers,
-    /// Commands that other nodes have forwarded since the last poll.
-    forwarded: Vec<Command>,
     rest: Rest,
-    /// Members that have left all other groups.
-    departed: BTreeSet<NodeId>,
-    /// How often this leader refused commands because too many bytes were uncommitted.
-    uncommitted_refusals: u64,
     has_more: bool,
     effects: Vec<Effect>,
 }
@@ -380,7 +378,7 @@ impl Engine {
             let is_refused = leading.time_entry.is_some_and(|entry| !entry.is_appended);
             is_refused || !leading.changes.held().is_empty()
         });
-        let waits = self.has_pending_calls() || !self.forwarded.is_empty() || has_to_append;
+        let waits = self.has_pending_calls() || !self.peers.forwarded.is_empty() || has_to_append;
         if waits || self.writes.is_commit_behind || raft.leader_id == raft::INVALID_ID {
             return 0;
         }

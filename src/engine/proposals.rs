@@ -38,6 +38,8 @@ pub struct Proposals {
     pub is_held: bool,
     /// Proposals refused because there was no room for another idempotency key.
     pub key_refusals: u64,
+    /// How often this node, as the leader, refused commands because too many bytes were uncommitted.
+    pub uncommitted_refusals: u64,
     /// No deadline is earlier.
     next_deadline_ns: u64,
     /// Commands that were sent again although an earlier attempt may be in a log.

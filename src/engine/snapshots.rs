@@ -59,14 +59,21 @@ pub struct Snapshots {
     /// The disk is almost full, and everything committed is applied: a snapshot is taken now, without a trail.
     pub is_short: bool,
     pub catch_up: SnapshotCatchUp,
+    attempts: Attempts,
+    /// A snapshot of another node that raft-rs is about to install.
+    pub arrived: Option<(SnapshotName, Box<Replicated>)>,
+}
+
+/// When the application was last able to take a snapshot, and when it tries again.
+#[derive(Default)]
+struct Attempts {
     ticks: u64,
     /// For how many ticks the application has owed a snapshot.
     owed_ticks: u64,
+    /// The tick of the next attempt after a failure.
     rests_until: u64,
     /// Failed attempts since the last success.
     failures: u32,
-    /// A snapshot of another node that raft-rs is about to install.
-    pub arrived: Option<(SnapshotName, Box<Replicated>)>,
 }
 
 /// The answer to a call for a snapshot.
@@ -122,15 +129,15 @@ impl Snapshots {
     }
 
     pub fn tick(&mut self) {
-        self.ticks += 1;
+        self.attempts.ticks += 1;
         let is_owed = self.is_wanted || self.under_way.is_some();
-        self.owed_ticks = if is_owed { self.owed_ticks + 1 } else { 0 };
+        self.attempts.owed_ticks = if is_owed { self.attempts.owed_ticks + 1 } else { 0 };
     }
 
     /// Whether the application has taken no snapshot for many election timeouts, although one is wanted: it hangs, or there
     /// is no application.
     pub fn is_overdue(&self, election_ticks: usize) -> bool {
-        !self.policy.possible || self.owed_ticks > OVERDUE_TIMEOUTS * election_ticks as u64
+        !self.policy.possible || self.attempts.owed_ticks > OVERDUE_TIMEOUTS * election_ticks as u64
     }
 
     /// The answer to a call for a snapshot of `index` or later.
@@ -157,7 +164,7 @@ impl Snapshots {
         }
         let (entries, bytes) = (applied.saturating_sub(self.since.0), bytes.saturating_sub(self.since.1));
         let enough = (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes;
-        enough || ((self.is_wanted || self.is_short) && self.ticks >= self.rests_until)
+        enough || ((self.is_wanted || self.is_short) && self.attempts.ticks >= self.attempts.rests_until)
     }
 
     /// One is being taken at index `applied`.
@@ -170,7 +177,7 @@ impl Snapshots {
     /// It is complete. Returns false if there is a newer one.
     pub fn taken(&mut self, name: SnapshotName) -> bool {
         let Some(conf_state) = self.end(name.index) else { return false };
-        (self.failures, self.is_wanted, self.owed_ticks) = (0, false, 0); // a follower that needs another one asks again
+        (self.attempts.failures, self.is_wanted, self.attempts.owed_ticks) = (0, false, 0); // a follower that needs another one asks again
         let is_newer = self.newest.as_ref().is_none_or(|(newest, _)| newest.index < name.index);
         if is_newer {
             self.named.push_back(name);
@@ -184,8 +191,8 @@ impl Snapshots {
         if self.end(index).is_none() {
             return false;
         }
-        self.rests_until = self.ticks + (REST_TICKS << self.failures.min(4));
-        self.failures += 1;
+        self.attempts.rests_until = self.attempts.ticks + (REST_TICKS << self.attempts.failures.min(4));
+        self.attempts.failures += 1;
         // The next attempt does not wait until the log has grown again.
         self.is_wanted = true;
         true
@@ -211,7 +218,7 @@ impl Snapshots {
         (self.under_way, self.is_void) = (None, false);
         self.since = (name.index, bytes);
         self.earlier.clear();
-        (self.is_wanted, self.rests_until, self.failures) = (false, 0, 0);
+        (self.is_wanted, self.attempts.rests_until, self.attempts.failures) = (false, 0, 0);
     }
 
     /// Why no snapshot was ready by the deadline of a call.
@@ -236,17 +243,17 @@ mod tests {
         for _ in 0..9 {
             snapshots.begin(150, 1500, ConfState::default());
             assert!(snapshots.failed(150));
-            let before = snapshots.ticks;
+            let before = snapshots.attempts.ticks;
             while !snapshots.is_due(150, 1500) {
                 snapshots.tick();
             }
-            rests.push((snapshots.ticks - before) / REST_TICKS);
+            rests.push((snapshots.attempts.ticks - before) / REST_TICKS);
         }
         assert_eq!(rests, [1, 2, 4, 8, 16, 16, 16, 16, 16]);
         snapshots.begin(150, 1500, ConfState::default());
         assert!(snapshots.taken(SnapshotName { group: 1, index: 150, term: 1, bytes: 0, checksum: 0 }));
         assert!(!snapshots.is_due(150, 1500));
-        assert_eq!(snapshots.failures, 0);
+        assert_eq!(snapshots.attempts.failures, 0);
     }
 
     #[test]

@@ -112,7 +112,7 @@ impl Engine {
 
     /// These members have left all other groups: they may be removed (rule G2).
     pub fn handle_departed(&mut self, members: BTreeSet<NodeId>) {
-        self.departed = members;
+        self.peers.departed = members;
     }
 
     /// The change that has to come before one that this leader holds, and whether it is guarded: members that are to be
@@ -218,7 +218,7 @@ impl Engine {
         };
         let state = &self.applier.state;
         let has_groups = !state.groups.is_empty() || leading.last_group_index > state.index;
-        let counted = plan.removed().find(|id| has_groups && !self.departed.contains(id));
+        let counted = plan.removed().find(|id| has_groups && !self.peers.departed.contains(id));
         if let Some(id) = counted {
             if !mutants::on(Mutant::RemoveFromClusterFirst) {
                 return Err(format!("node {id} leaves all other groups before it is removed"));

@@ -1,6 +1,5 @@
 //! How an engine starts: its settings, and its state from the log and the snapshot.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raft::eraftpb::ConfState;
@@ -142,10 +141,7 @@ impl Engine {
             snapshots: Snapshots::new(settings.snapshots, begin, newest),
             writes: Writes::default(),
             peers: Peers::default(),
-            forwarded: Vec::new(),
             rest: Rest::default(),
-            departed: BTreeSet::new(),
-            uncommitted_refusals: 0,
             has_more: false,
             effects: if groups.is_empty() { Vec::new() } else { vec![Effect::Groups(groups)] },
         })

@@ -35,7 +35,7 @@ impl Engine {
             let reason = too_long(self.id, self.settings.max_entry_bytes, &command);
             self.reject([command.header()], &reason, RetryAdvice::Never);
         } else if genuine {
-            self.forwarded.push(command);
+            self.peers.forwarded.push(command);
         }
         genuine
     }
@@ -99,7 +99,7 @@ impl Engine {
 
     fn forward(&mut self) {
         let (term, leader) = (self.raw.raft.term, self.raw.raft.leader_id);
-        let refused = std::mem::take(&mut self.forwarded);
+        let refused = std::mem::take(&mut self.peers.forwarded);
         self.reject(refused.iter().map(Command::header), "this node is not the leader", RetryAdvice::Later);
         if !self.calls.proposals.is_held && leader != raft::INVALID_ID && self.peers.routes.contains(&leader) {
             let limit = self.peers.entry_limits.get(&leader).copied().unwrap_or(u64::MAX);
@@ -115,10 +115,10 @@ impl Engine {
     }
 
     fn append_forwarded(&mut self, leading: &mut LeaderState, now: Now) {
-        if self.forwarded.is_empty() {
+        if self.peers.forwarded.is_empty() {
             return;
         }
-        let forwarded = std::mem::take(&mut self.forwarded);
+        let forwarded = std::mem::take(&mut self.peers.forwarded);
         let (mut changes, mut forwarded) = forwarded.into_iter().partition::<Vec<_>, _>(Command::is_membership);
         changes.retain(|command| !leading.changes.hold(command.clone()));
         let too_many = changes.iter().map(Command::header);
@@ -156,7 +156,7 @@ impl Engine {
             }
         }
         if !beyond.is_empty() {
-            self.uncommitted_refusals += 1;
+            self.calls.proposals.uncommitted_refusals += 1;
             let reason = "the leader's uncommitted entries have reached its Config.max_uncommitted_bytes";
             self.refuse_until_room(leading, &beyond, reason);
         }
@@ -262,7 +262,7 @@ impl Engine {
         if is_appended {
             leading.broadcast.appended(&self.raw);
         } else if raft.lead_transferee.is_none() && raft.prs().get(self.id).is_some() {
-            self.uncommitted_refusals += 1;
+            self.calls.proposals.uncommitted_refusals += 1;
         }
         is_appended
     }

@@ -121,7 +121,11 @@ impl Engine {
         let last_index = log.last_index();
         let is_settled = [log.committed, log.persisted, self.applier.state.index].iter().all(|it| *it == last_index);
         let waits = self.has_more || self.writes.is_commit_behind || self.writes.snapshot.is_some();
-        is_settled && !waits && !self.has_pending_calls() && self.forwarded.is_empty() && self.works_at_ns() == u64::MAX
+        is_settled
+            && !waits
+            && !self.has_pending_calls()
+            && self.peers.forwarded.is_empty()
+            && self.works_at_ns() == u64::MAX
     }
 
     fn send_to(&mut self, to: NodeId, kind: MessageType, context: &[u8]) {

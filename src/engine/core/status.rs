@@ -115,7 +115,7 @@ impl Engine {
             duplicates_skipped: self.applier.duplicates,
             clients: self.applier.state.clients.len(),
             key_refusals: self.calls.proposals.key_refusals,
-            uncommitted_refusals: self.uncommitted_refusals,
+            uncommitted_refusals: self.calls.proposals.uncommitted_refusals,
             peers,
         }
     }
