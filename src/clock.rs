@@ -1,4 +1,5 @@
-//! Reads the system's clocks. No other file does.
+//! Reads the system's clocks for [`Now`]: boottime and the wall clock. Code that only times its own waits and work,
+//! such as `bridge`, uses `Instant` instead.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -7,8 +8,8 @@ use crate::engine::Now;
 /// Nanoseconds of a clock that never goes back, continues while the machine is suspended, and is not slewed by NTP. The
 /// safety of locks depends on it (rule L1). `aioraft.coordination._clock` is the same clock for Python.
 ///
-/// On Linux, NTP clients slew CLOCK_MONOTONIC and CLOCK_BOOTTIME (chrony by up to a twelfth). CLOCK_MONOTONIC_RAW is
-/// not slewed, but stops during suspension, so the time of suspension is added to it.
+/// On Linux, NTP clients slew CLOCK_MONOTONIC and CLOCK_BOOTTIME (chrony changes their rate by up to a twelfth).
+/// CLOCK_MONOTONIC_RAW is not slewed, but stops during suspension, so this function adds the time of suspension to it.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 pub fn boottime_ns() -> u64 {
     read(rustix::time::ClockId::MonotonicRaw).saturating_add(suspension::suspended_ns())
@@ -38,13 +39,14 @@ mod suspension {
 
     use super::read;
 
-    /// Shorter suspensions are ignored. Readings of two clocks are compared only if less time than this lies between
-    /// them.
+    /// The resolution of the time of suspension: a smaller increase is ignored. It is also the longest time that
+    /// `measure` allows between its readings of the two clocks.
     const RESOLUTION_NS: u64 = 1_000_000;
 
     static SUSPENDED_NS: AtomicU64 = AtomicU64::new(0);
 
-    /// CLOCK_BOOTTIME and CLOCK_MONOTONIC are slewed alike, so they differ only by the time of suspension.
+    /// The time of suspension: CLOCK_BOOTTIME minus CLOCK_MONOTONIC. Both are slewed alike, so nothing else separates
+    /// them.
     pub fn suspended_ns() -> u64 {
         let boottime_ns = read(Boottime);
         // Time that passes between the two readings makes the result too low, never too high.
@@ -73,7 +75,7 @@ pub fn wall_ns() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64)
 }
 
-/// Reads both clocks.
+/// Reads [`boottime_ns`] and [`wall_ns`].
 pub fn now() -> Now {
     Now { boottime_ns: boottime_ns(), wall_ns: wall_ns() }
 }

@@ -1,8 +1,8 @@
 //! `TaskFuture`: a future that only one task awaits. `Wakeups`: resumes many of these tasks in one callback of the loop.
 //!
-//! An `asyncio.Future` runs eight functions of the loop that are written in Python: to create it, to schedule its
-//! callback, and to run that. Under load they took a third of the event loop's time. A task accepts any object with the
-//! attribute `_asyncio_future_blocking` (`asyncio.isfuture`), and `TaskFuture` has only what a task uses of a future.
+//! Creating an `asyncio.Future`, scheduling its callback and running that callback take eight calls of the loop's
+//! Python functions. Under load, that costs a third of the event loop's time. A task can await any object with the
+//! attribute `_asyncio_future_blocking` (`asyncio.isfuture`), so `TaskFuture` has only the methods that a task uses.
 
 use parking_lot::Mutex;
 use pyo3::exceptions::asyncio::{CancelledError, InvalidStateError};
@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use pyo3::{intern, PyTraverseError, PyVisit};
 
-/// The result of a call, for the task that has made the call and awaits it at once.
+/// The future of a call. Only the task that made the call awaits it, and does so at once.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct TaskFuture {
     event_loop: Py<PyAny>,
@@ -23,7 +23,7 @@ struct Progress {
     /// `None` while the future is pending.
     end: Option<FutureEnd>,
     task: Option<Callback>,
-    /// The task has yielded this future by `await`, and not by a bare `yield`. asyncio checks that.
+    /// Whether the task has yielded this future by `await`, and not by a bare `yield`. asyncio checks that.
     is_blocking: bool,
 }
 
@@ -34,7 +34,7 @@ enum FutureEnd {
     Cancelled(Option<Py<PyAny>>),
 }
 
-/// What resumes a task, and the `contextvars.Context` in which the task runs.
+/// The function that resumes a task, and the `contextvars.Context` in which the task runs.
 struct Callback {
     function: Py<PyAny>,
     context: Py<PyAny>,
@@ -170,7 +170,7 @@ impl TaskFuture {
         Ok(was_pending)
     }
 
-    /// End it with `exception`, or without one with `result`, unless it is cancelled.
+    /// End the future with `exception`, or with `result` if `exception` is None. Do nothing if it has already ended.
     fn end(slf: &Bound<'_, Self>, result: Py<PyAny>, exception: Option<Py<PyBaseException>>) -> PyResult<()> {
         match slf.get().settle(exception.map_or(FutureEnd::Result(result), FutureEnd::Exception)) {
             true => Self::schedule(slf),
@@ -180,7 +180,7 @@ impl TaskFuture {
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(&self.event_loop)?;
-        // If this is locked, the collector sees too few references, and so collects too little.
+        // Skipping a locked `shared` is safe: the garbage collector sees fewer references, and so only collects less.
         let Some(shared) = self.shared.try_lock() else { return Ok(()) };
         if let Some(Callback { function, context }) = &shared.task {
             visit.call(function)?;
@@ -211,7 +211,8 @@ impl Wakeups {
     fn __call__(&self, py: Python<'_>) -> PyResult<()> {
         let mut futures = std::mem::take(&mut *self.futures.lock()).into_iter();
         let resumed = futures.try_for_each(|future| TaskFuture::resume(future.bind(py)));
-        // A task has raised KeyboardInterrupt or SystemExit, which stops the loop. It may run again.
+        // Futures are left only if a task raised KeyboardInterrupt or SystemExit, which stops the loop. Schedule their
+        // tasks, because the loop may run again.
         futures.try_for_each(|future| TaskFuture::schedule(future.bind(py))).and(resumed)
     }
 
@@ -220,15 +221,15 @@ impl Wakeups {
     }
 }
 
-/// Resolves futures, one after another within a callback of their loop. Their tasks resume together.
+/// Resolves several futures during one callback of their loop. Their tasks resume together, in one later callback.
 #[derive(Default)]
 pub enum Resolver {
     /// No future is resolved yet.
     #[default]
     Unused,
-    /// The loop will call these.
+    /// This `Wakeups` is scheduled on the loop, and will resume all the tasks.
     Together(Py<Wakeups>),
-    /// The loop is in debug mode, in which it names slow callbacks. So each task gets its own.
+    /// The loop is in debug mode, in which it logs slow callbacks by name. So each task gets its own callback.
     Separately,
 }
 

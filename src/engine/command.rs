@@ -1,7 +1,7 @@
 //! The header in front of every command in the log.
 //!
-//! The layout is fixed-width so that the leader can stamp an entry in place, at the moment it is
-//! appended, without another copy of its payload. All integers are little-endian.
+//! The layout is fixed-width so that the leader can write the time into an entry in place when it
+//! appends the entry, without another copy of its payload. All integers are little-endian.
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -12,10 +12,10 @@
 //! | 8 | 8 | origin: the node that proposed it |
 //! | 16 | 8 | boot number: counts the origin's starts |
 //! | 24 | 8 | number: unique per (origin, boot) |
-//! | 32 | 8 | floor: the origin's lowest number without an outcome |
+//! | 32 | 8 | floor: the lowest number among the origin's pending commands |
 //! | 40 | 8 | timestamp: replicated time in nanoseconds ([`super::time`]) |
 //! | 48 | 8 | wall clock of the leader in nanoseconds since the Unix epoch, for display only |
-//! | 56 | 8 | nonce of the origin's start: two copies of one directory differ in it (rule S2) |
+//! | 56 | 8 | nonce: random at each start of the origin, to distinguish copies of a data directory (rule S2) |
 //!
 //! The extension block of a command that a node proposes for a client ([`ClientHeader`]):
 //!
@@ -23,14 +23,14 @@
 //! |---|---|---|
 //! | 64 | 8 | the client's session |
 //! | 72 | 8 | number: unique in that session |
-//! | 80 | 8 | floor: the client's lowest number without an outcome |
+//! | 80 | 8 | floor: the lowest number among the client's pending commands |
 //!
-//! Before the payload of a command with a key ([`CommandKind::Keyed`]):
+//! The block before the payload of a command with an idempotency key ([`CommandKind::Keyed`]):
 //!
 //! | bytes | field |
 //! |---|---|
 //! | 16 | digest of the key |
-//! | 8 | nanoseconds of replicated time for which it is remembered |
+//! | 8 | nanoseconds of replicated time for which the replicas remember the key |
 
 use super::NodeId;
 
@@ -58,8 +58,8 @@ pub enum CommandKind {
     Coordination = 3,
     /// A call of one of the application's replicated objects.
     Object = 4,
-    /// A message between replicated objects; nodes without any ignore it. The leader appends an empty one, without a
-    /// number, to advance replicated time: otherwise nothing would expire in an idle cluster.
+    /// A message between replicated objects; nodes without objects ignore it. The leader appends an empty note, without
+    /// a number, to advance replicated time: otherwise nothing would expire in an idle cluster.
     Note = 5,
     /// Sessions of clients ([`super::clients`]).
     Client = 6,
@@ -75,18 +75,18 @@ impl CommandKind {
         matches!(self, Self::Application | Self::Keyed)
     }
 
-    /// Whether `max_entry_bytes` limits it. Commands of the node itself can be longer: one renews all its clients'
-    /// sessions.
+    /// Whether `max_entry_bytes` limits commands of this kind. The node's own commands can be longer: for example, a
+    /// single command renews the sessions of all its clients.
     pub fn is_limited(self) -> bool {
         matches!(self, Self::Application | Self::Keyed | Self::Object | Self::Note)
     }
 
-    /// Whether applying it returns a result of the application, which no snapshot contains.
+    /// Whether the application returns a result when it applies such a command. Snapshots do not contain results.
     pub fn has_result(self) -> bool {
         matches!(self, Self::Application | Self::Keyed | Self::Object)
     }
 
-    /// Whether it concerns only the engine's replicated state. Changes of the members also concern raft-rs.
+    /// Whether it concerns only the engine's replicated state. Membership changes do not: they also concern raft-rs.
     pub fn is_engines(self) -> bool {
         matches!(self, Self::Coordination | Self::Client | Self::Group)
     }
@@ -113,7 +113,7 @@ pub struct Header {
     pub boot: u64,
     /// Unique per (origin, boot), counted up from one.
     pub number: u64,
-    /// The origin's lowest number without an outcome when it last sent this command.
+    /// The lowest number among the origin's pending commands when it last sent this one.
     pub floor: u64,
     /// Replicated time in nanoseconds.
     pub timestamp_ns: u64,
@@ -132,22 +132,22 @@ pub struct ClientHeader {
     pub client: NodeId,
     /// Unique in that session, counted up from one.
     pub number: u64,
-    /// The client's lowest number without an outcome.
+    /// The lowest number among the client's pending commands.
     pub floor: u64,
 }
 
-/// The key of a command ([`super::keys`]).
+/// The idempotency key of a command ([`super::keys`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Key {
-    /// Hash of the name that the caller has given.
+    /// Hash of the caller's `key`.
     pub digest: u128,
-    /// How long it is remembered, in replicated time.
+    /// How long the replicas remember the key, in replicated time.
     pub ttl_ns: u64,
 }
 
 /// An encoded command: [`HEADER_LEN`] bytes of header, then the payload.
 ///
-/// Created with a blank header where the payload enters the process, so that the payload is copied once.
+/// It is created with a blank header as soon as the payload arrives, so that the payload is copied only once.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Command(Vec<u8>);
 
@@ -185,12 +185,12 @@ impl Command {
         Self::of(CommandKind::Application, payload)
     }
 
-    /// Copies `payload` after a header that is blank but for its kind.
+    /// Copies `payload` after a header in which only the version and the kind are set.
     pub fn of(kind: CommandKind, payload: &[u8]) -> Self {
         Self::with_extension(&[], kind, payload)
     }
 
-    /// The same, for a client.
+    /// As [`Self::of`], with the extension block of a client's command.
     pub fn of_client(of: ClientHeader, kind: CommandKind, payload: &[u8]) -> Self {
         Self::with_extension([of.client, of.number, of.floor].map(u64::to_le_bytes).as_flattened(), kind, payload)
     }
@@ -231,14 +231,14 @@ impl Command {
         }
     }
 
-    /// Whether it is longer than this `max_entry_bytes`.
+    /// Whether its payload is longer than `max_entry_bytes`, and that limit applies to its kind.
     pub fn exceeds(&self, max_entry_bytes: u64) -> bool {
         self.payload().len() as u64 > max_entry_bytes && CommandKind::of(&self.0).is_some_and(CommandKind::is_limited)
     }
 
-    /// Everything after the header, with the key: what [`Self::of`] was given.
+    /// The key, if any, and the payload: the bytes that were passed to [`Self::of`].
     pub fn body(&self) -> &[u8] {
-        // The constructors admit no other length.
+        // The constructors ensure that byte 4 is the extension block's length, and that the block is complete.
         &self.0[HEADER_LEN + usize::from(self.0[4])..]
     }
 
@@ -251,21 +251,21 @@ impl Command {
 
     /// The decoded header.
     pub fn header(&self) -> Header {
-        // The constructors admit nothing that does not decode.
+        // Decoding fails only if `of` or `of_client` got a `Keyed` body that is shorter than a key.
         decode(&self.0).unwrap_or_default()
     }
 
-    /// Header and payload as they stand in the log.
+    /// Header and payload as they are stored in the log.
     pub fn into_bytes(self) -> Vec<u8> {
         self.0
     }
 
-    /// Header and payload as they stand in the log.
+    /// Header and payload as they are stored in the log.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Sets the origin and its number (rule S1).
+    /// Sets the origin, its boot number, and the command's number (rule S1).
     pub fn set_origin(&mut self, origin: NodeId, boot: u64, number: u64) {
         self.put(8, origin);
         self.put(16, boot);
@@ -277,7 +277,7 @@ impl Command {
         self.put(56, nonce);
     }
 
-    /// Sets the origin's lowest number without an outcome (rule S1).
+    /// Sets the floor: the lowest number among the origin's pending commands (rule S1).
     pub fn set_floor(&mut self, floor: u64) {
         self.put(32, floor);
     }

@@ -1,5 +1,7 @@
 //! The table of groups: which Raft groups there are besides the first one, and on which members. It is part of the first
 //! group's replicated state, so all nodes agree on it, and a group is created and removed exactly once.
+//!
+//! The *hosts* of a group are the members that the table assigns a replica of it to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +20,7 @@ const GROUP_TEXT_BYTES_MAX: usize = 255;
 /// Checks the kind and the name of a new group.
 ///
 /// # Errors
-/// One of them is empty or too long. Says so in a sentence.
+/// The kind or the name is empty or too long. The error is a sentence for the user.
 pub fn check_texts(kind: &str, name: &str) -> Result<(), String> {
     match [kind, name].into_iter().map(str::len).find(|bytes| !(1..=GROUP_TEXT_BYTES_MAX).contains(bytes)) {
         None => Ok(()),
@@ -37,24 +39,25 @@ pub enum TableAction {
         kind: String,
         /// The name.
         name: String,
-        /// How many members are to have a replica; 0 for all.
+        /// The wanted number of replicas; 0 for one on every member.
         replicas: u64,
     },
-    /// Remove a group with its whole state, unless it is gone.
+    /// Remove a group with its whole state, if it exists.
     Remove {
         /// The group.
         group: GroupId,
     },
-    /// The replicas of these groups have moved: only the hosts vote, as of these versions of [`Placement`].
+    /// Record that the replicas of these groups have finished moving: only their hosts vote. Each pair is a group and
+    /// the [`Placement::version`] that it has reached.
     Settle(Vec<(GroupId, u64)>),
-    /// Marks a member as out of reach, so that it gets no replicas, or as reachable again.
+    /// Mark a member as unreachable (absent), or as reachable again. An absent member gets no replicas.
     Absent {
         /// The member.
         node: NodeId,
-        /// Whether it is out of reach.
+        /// Whether it is unreachable.
         is_absent: bool,
     },
-    /// Remove the group of this kind and name, unless there is none.
+    /// Remove the group of this kind and name, if it exists.
     RemoveNamed {
         /// The kind.
         kind: String,
@@ -134,25 +137,26 @@ pub struct Group {
     pub kind: String,
     /// Its name, unique among the groups of its kind.
     pub name: String,
-    /// The voters with which it begins: its first hosts, or the voters of the first group at the entry that created it.
+    /// Its initial voters. With a placement, these are its first hosts. Without one, they are the voters of the first
+    /// group at the entry that created this group.
     pub founders: Vec<NodeId>,
     /// The members that have replicas; `None` if all have.
     pub placement: Option<Placement>,
 }
 
-/// On which members a group has its replicas.
+/// The members on which a group has its replicas.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Placement {
-    /// How many there are to be. There can be fewer, because a member has one at most.
+    /// The wanted number of replicas. The group can have fewer, because a member has at most one.
     #[prost(uint64, tag = "1")]
     pub replicas: u64,
-    /// The members that are to have one, ascending.
+    /// The members that should have a replica, in ascending order.
     #[prost(uint64, repeated, tag = "2")]
     pub hosts: Vec<NodeId>,
-    /// Members that are to have none any more, but may still vote in the group.
+    /// Former hosts, which may still vote in the group.
     #[prost(uint64, repeated, tag = "3")]
     pub leaving: Vec<NodeId>,
-    /// Index of the entry that has changed the hosts last.
+    /// Index of the last entry that changed `hosts`.
     #[prost(uint64, tag = "4")]
     pub version: u64,
 }
@@ -170,7 +174,7 @@ impl Placement {
 }
 
 impl Group {
-    /// Whether this member has a replica, or is to have one.
+    /// Whether this member has a replica, or should have one.
     pub fn is_on(&self, member: NodeId) -> bool {
         let has = |placement: &Placement| placement.hosts.contains(&member) || placement.leaving.contains(&member);
         self.placement.as_ref().is_none_or(has)
@@ -198,9 +202,9 @@ pub struct GroupTable {
     groups: BTreeMap<GroupId, Group>,
     /// The same groups, by kind and name.
     ids: BTreeMap<(String, String), GroupId>,
-    /// Members that get no replicas, because they are out of reach.
+    /// Members that get no replicas, because they are unreachable.
     pub absent: BTreeSet<NodeId>,
-    /// How many replicas each member has of groups with a [`Placement`].
+    /// The number of replicas on each member. Only groups with a [`Placement`] count.
     loads: BTreeMap<NodeId, usize>,
 }
 
@@ -220,19 +224,19 @@ impl GroupTable {
         self.groups.iter().map(|(id, group)| (*id, group))
     }
 
-    /// Whether any group is only on some members.
+    /// Whether any group has a [`Placement`], or any member is marked as absent.
     pub fn has_placements(&self) -> bool {
         !self.absent.is_empty() || !self.loads.is_empty()
     }
 
-    /// Whether there are none.
+    /// Whether the table has no groups.
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
 
     /// Returns the id of the group of this kind and name. If there is none, creates it with the id `index`, which is
-    /// the index of the entry, so that no id is ever used again (rule G1). `None` if there are too many groups. With
-    /// `replicas`, the group is only on so many `eligible` members: those that have the fewest replicas.
+    /// the index of the entry, so that no id is ever used again (rule G1). `None` if there are too many groups. If
+    /// `replicas` is not 0, the group gets that many hosts: the `eligible` members with the fewest replicas.
     pub fn create(
         &mut self,
         index: u64,
@@ -249,8 +253,8 @@ impl GroupTable {
         }
         if replicas > 0 {
             let mut eligible = eligible.difference(&self.absent).copied().collect::<BTreeSet<_>>();
-            // Every voter is absent or about to leave. A group without founders could never begin, and no snapshot with
-            // it could be read.
+            // If every voter is absent or about to leave, choose among all voters. A group without founders could never
+            // start, and `from_stored` would refuse a snapshot that contains it.
             if eligible.is_empty() {
                 eligible.extend(&group.founders);
             }
@@ -272,9 +276,9 @@ impl GroupTable {
         true
     }
 
-    /// Moves replicas after a change of the members, by the entry at `index`: none stays on a member that is not
-    /// `eligible`, each group has as many as it is to have, and no member has many more than another one. Returns the
-    /// changed groups.
+    /// Moves replicas after the entry at `index` has changed the members, or which of them are absent. Replicas leave
+    /// members that are absent or not `eligible`, each group gets its missing replicas, and members with many replicas
+    /// pass some to members with few. Returns the changed groups.
     pub fn rebalance(&mut self, eligible: &BTreeSet<NodeId>, index: u64) -> Vec<GroupId> {
         let eligible = eligible.difference(&self.absent).copied().collect::<BTreeSet<_>>();
         // Every voter is absent or about to leave, so the replicas stay where they are.
@@ -308,7 +312,8 @@ impl GroupTable {
         changed
     }
 
-    /// Notes that only the hosts of a group vote, as of this version. Returns whether this changed the table.
+    /// Records that only the hosts of a group vote: clears [`Placement::leaving`] if the placement still has this
+    /// `version`. Returns whether this changed the table.
     pub fn settle(&mut self, group: GroupId, version: u64) -> bool {
         let placement = self.groups.get_mut(&group).and_then(|group| group.placement.as_mut());
         let unsettled = placement.filter(|it| it.version == version && !it.leaving.is_empty());
@@ -379,7 +384,7 @@ fn unload(loads: &mut BTreeMap<NodeId, usize>, host: NodeId) {
     }
 }
 
-/// Takes the replicas of a group away from the hosts that do not stay.
+/// Removes the hosts for which `stays` is false from a placement, and updates `loads`.
 fn drop_hosts(placement: &mut Placement, loads: &mut BTreeMap<NodeId, usize>, stays: impl Fn(NodeId) -> bool) {
     placement.hosts.retain(|host| {
         if !stays(*host) {
@@ -454,7 +459,7 @@ mod tests {
         assert!(loads(&table).is_empty());
     }
 
-    /// A node that was absent can become the only voter, by a recovery, before the table says that it has returned.
+    /// A recovery can make a node the only voter while the table still marks it as absent.
     #[test]
     fn a_group_begins_somewhere_even_if_every_voter_is_absent() {
         let mut table = GroupTable::default();

@@ -1,4 +1,8 @@
-"""`Remote`: sends the calls of a client's objects to a node. Only nodes have the state."""
+"""`Remote`: sends the calls of a client's objects to a node. Only nodes have the state.
+
+A *question* is a read-only request to the node. It runs a query, or asks whether the node *admits* a command: whether
+the arguments are valid, and every voter knows the command's version.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ _PAUSE_S: Final = 0.01
 """The shortest time between two polls for the same condition, if entries are applied all the time."""
 
 _QUESTION_BYTES: Final = 64 * 1024
-"""The most bytes of arguments that share a question, whose size is limited."""
+"""The most bytes of arguments that are combined into one question, because the size of a question is limited."""
 
 
 class Remote:
@@ -56,7 +60,7 @@ class Remote:
     """Always false, because a client has no state to protect: see `_FieldOnNodes`."""
 
     def __init__(self, config: Config, objects: Mapping[str, Replicated]) -> None:
-        """Raises `ConfigError` for what cannot be replicated, and for objects that belong to a node already."""
+        """Raises `ConfigError` for objects that cannot be replicated, or that already belong to a node."""
         self.targets: dict[str, Replicated] = {}
         self.has_ended = False
         """Whether the client is closed, or could not start. Then its objects can be given to another client."""
@@ -73,7 +77,7 @@ class Remote:
         self._core, self._admission = core, JointAdmission(core)
 
     def find(self, kind: type[Replicated], name: str) -> Replicated:
-        """Return the object called `name`. The first call creates it, as a `kind`."""
+        """Return the object called `name`. If there is none, create it with `kind()`."""
         if name not in self.targets:
             try:
                 target = kind()
@@ -94,11 +98,11 @@ class Remote:
         target._home, target._name = self, name
         self.targets[name] = target
 
-    # What the objects need: `Home` and `Caller` in `_replicated`
+    # The methods of `Home` and `Caller` in `_replicated`, which the objects call
 
     @property
     def remote(self) -> Remote:
-        """This object, because the state is on the nodes."""
+        """This `Remote`: the objects send their calls through it, because their state is on the nodes."""
         return self
 
     @property
@@ -107,7 +111,7 @@ class Remote:
         return None if self._core is None else self
 
     def move_alarm(self) -> None:
-        """Do nothing: the nodes call `wake`."""
+        """Do nothing: an object's `wake` runs only on nodes."""
 
     def refusal(self, what: str) -> RaftError:
         return NodeClosedError(f"{what}: the client of this object is not connected yet")
@@ -152,7 +156,7 @@ class Remote:
             except ValueError as error:
                 raise ApplyError(f"{_misread(method.signature)}, and was applied", index) from error
         except Exception:
-            await pause_after_refusals()  # not by `paced_call`, which costs each call a coroutine
+            await pause_after_refusals()  # `paced_call` does this too, but adds a coroutine to each call
             raise
 
     def _look_up(self, target: Replicated, name: str) -> tuple[Method, list[Method]]:
@@ -171,13 +175,13 @@ class Remote:
             )
 
     async def _admitted(self, calls: dict[Method, bytes], left: Deadline) -> Method:
-        """Wait until every voter knows one of these versions of a command, and return that version. `calls` has the
-        arguments in each, the newest first.
+        """Wait until every voter knows one of these versions of a command, and return that version. `calls` maps each
+        version to its encoded arguments, newest first.
         """
         newest, by_version = next(iter(calls)), {method.version: method for method in calls}
         asked = [(method.version, arguments) for method, arguments in calls.items()]
         parts = [asked] if sum(map(len, calls.values())) <= _QUESTION_BYTES else [[call] for call in asked]
-        # The loss of a voter lets the command continue, and adds no log entry.
+        # Poll on a timer, too: losing a voter can unblock the command without a new log entry.
         polls = [(Poll(self, CHECK_AGAIN_S), ask_admission(newest.target._name, newest.command, it)) for it in parts]
         lacking: list[int] = []
         while True:
@@ -193,7 +197,7 @@ class Remote:
                     raise not_sent(newest.signature.what, str(error)) from error
                 except TimeoutError as error:
                     raise not_sent(newest.signature.what, self._obstacle(newest.version, lacking)) from error
-                except (FatalError, NodeClosedError) as error:  # for the core, the call is only a question
+                except (FatalError, NodeClosedError) as error:  # the core saw only a question, so set the outcome
                     error.outcome = Outcome.NOT_COMMITTED
                     raise
                 version, nodes = read_admission()(written)
@@ -245,7 +249,7 @@ class Poll:
     """Repeats a question each time the node has applied an entry, which may have changed the answer."""
 
     def __init__(self, remote: Remote, pause_max_s: float | None = None) -> None:
-        """`pause_max_s`: repeat it after this time also without a new entry. None: never."""
+        """After `pause_max_s`, repeat the question even without a new entry. With None, always wait for one."""
         self._remote = remote
         self._pause_max_s = pause_max_s
         self._seen: int | None = None
@@ -261,7 +265,8 @@ class Poll:
 
     @paced_call
     async def next(self, question: bytes, left: Deadline | None = None) -> tuple[int, bytes]:
-        """Ask any question. Return the same index, and the encoded answer.
+        """Ask an encoded question. Return the index of the last entry that the node had applied, and the encoded
+        answer.
 
         Raises TimeoutError if the node applied no new entry in time, and `ReadTimeoutError` if no node has answered.
         """
@@ -303,12 +308,12 @@ class _FieldOnNodes:
 
 
 def _hide_state(target: Replicated) -> None:
-    """Replace the fields of a client's object, which only have their initial values, by ones that raise an error."""
+    """Make the fields of a client's object raise an error when used: they would only have their initial values."""
     kind: Any = type(target)
     object.__setattr__(target, "__class__", _without_state(kind))
 
 
-@functools.cache  # one for all objects of a class: `schema_of` keeps each class for ever
+@functools.cache  # one subclass per class, not per object, because `schema_of` never frees a class
 def _without_state(kind: Any) -> type:
     schema = schema_of(kind)
     fields = {name: _FieldOnNodes(f"{kind.__name__}.{name}") for name in [*schema.fields, *schema.tables]}
@@ -327,8 +332,8 @@ def read_admission() -> Callable[[bytes], Admission]:
 
 
 def ask_admission(target: str, command: str, calls: Sequence[tuple[int, bytes]]) -> bytes:
-    """Encode the question which version of a command may be sent. `calls` are versions with their arguments, newest
-    first.
+    """Encode a question: which version of this command may the client send? `calls` has each version with its
+    arguments, newest first.
     """
     return encoder()(("command", target, command, calls))
 
@@ -339,7 +344,7 @@ def ask_query(target: str, query: str, arguments: bytes) -> bytes:
 
 
 class _Question:
-    """Commands that are not asked about yet, and the futures of their callers."""
+    """An unsent question of `JointAdmission`: its commands, and the futures of their callers."""
 
     def __init__(self) -> None:
         self.entries: list[bytes] = []
@@ -348,17 +353,18 @@ class _Question:
 
 
 class JointAdmission:
-    """Asks the client's node about all commands of one turn of the event loop together. `Answers` answers.
+    """Asks the client's node in one question whether it admits the commands of one iteration of the event loop.
 
-    The node only says whether it admits all of them. If not, each caller asks again by itself, to learn the reason or
-    to choose an earlier version. So do the callers of a node whose release does not know this question.
+    The node (`Answers` in `_objects`) only says whether it admits all of them. If not, each caller asks again by
+    itself, to learn the reason or to choose an earlier version. The callers also do so if the node's release does not
+    know this question.
     """
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._loop = asyncio.get_running_loop()
         self._unsent: dict[float | None, _Question] = {}
-        """By the timeout of their commands."""
+        """The unsent questions, by the timeout of their commands."""
 
     def admits(self, entry: bytes, seconds: float | None) -> asyncio.Future[bool]:
         """Return a future that says whether an entry with this data may be proposed. It can fail only with

@@ -22,7 +22,7 @@ use crate::engine::{Effect, Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupState, LogReader};
 
-/// Settings of one start.
+/// The settings of an engine, for one start of its node.
 #[derive(Clone, Debug)]
 pub struct EngineSettings {
     /// This node.
@@ -37,7 +37,7 @@ pub struct EngineSettings {
     pub identities: Identities,
     /// Shortest election timeout in ticks. The longest is twice this.
     pub election_ticks: usize,
-    /// The same in nanoseconds.
+    /// Shortest election timeout in nanoseconds.
     pub election_timeout_ns: u64,
     /// Seed of the election timeouts. It is random at every start, so that nodes do not campaign at the same time.
     pub seed: u64,
@@ -51,32 +51,33 @@ pub struct EngineSettings {
     pub max_inflight_messages: usize,
     /// The most bytes of uncommitted entries in a leader's log.
     pub max_uncommitted_bytes: u64,
-    /// The most bytes of applied commands kept in memory for the application. Others are read from the log again.
+    /// The most bytes of applied commands kept in memory for the application. The rest is read from the log.
     pub max_fresh_bytes: usize,
     /// The most bytes of entries kept in memory for peers and readers.
     pub entry_cache_bytes: usize,
     /// When snapshots are taken.
     pub snapshots: SnapshotPolicy,
-    /// The application has replicated objects.
+    /// Whether the application uses replicated objects (`aioraft.objects`).
     pub has_objects: bool,
 }
 
 /// Durable state that an engine starts from.
 pub struct Opening {
-    /// The group's number in the log.
+    /// The group's id.
     pub group: GroupId,
-    /// The log.
+    /// The state of the group's log: its hard state, and which entries it has.
     pub state: GroupState,
     /// The snapshot that the log names.
     pub snapshot: Option<(SnapshotName, Replicated)>,
     /// (index, term) of the last entry in the application's own durable state, if it has one (rule D2).
     pub durable: Option<(u64, u64)>,
-    /// The cluster has just been formed: it elects a leader without waiting for an election timeout.
+    /// Whether the cluster has just been formed. Then [`preferred_leader`] campaigns without waiting for an election
+    /// timeout.
     pub is_fresh: bool,
 }
 
 impl Engine {
-    /// Starts from what is durable.
+    /// Creates an engine from the durable state in `opening`.
     pub fn new(
         settings: &EngineSettings,
         opening: Opening,
@@ -109,7 +110,7 @@ impl Engine {
             min_election_tick: settings.election_ticks,
             max_election_tick: election_timeout::RAFT_DRAWS_BELOW,
             heartbeat_tick: settings.heartbeat_ticks,
-            // The entries after this are replayed, starting with the snapshot's members (rule C4).
+            // raft-rs starts with the snapshot's members, and replays the entries after this index (rule C4).
             applied,
             max_size_per_msg: settings.max_message_bytes,
             max_inflight_msgs: settings.max_inflight_messages,
@@ -152,10 +153,10 @@ impl Engine {
     }
 }
 
-/// The voter that leads a group if nothing prevents it: the first one in the first group, and in others one that
-/// depends on the group. So the leaders of many groups are spread over the voters.
+/// The voter that should lead a group. In the first group it is the voter with the lowest id. In other groups a hash of
+/// the group's id chooses it, so that the leaders of many groups are spread over the voters.
 pub fn preferred_leader(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
-    // Ids of groups are indexes of the log, which may all be even, for example.
+    // Hash the id: group ids are log indexes, and can follow a pattern, such as all being even.
     let spread = if group == FIRST_GROUP { 0 } else { group.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32 };
     let mut voters = voters.to_vec();
     voters.sort_unstable();

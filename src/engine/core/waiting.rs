@@ -1,4 +1,4 @@
-//! Calls that wait: for a read index, another leader or the application, until their deadline.
+//! Calls that wait for a read index, a leadership transfer or the application's state machine, and their deadlines.
 
 use std::borrow::Cow;
 
@@ -12,12 +12,12 @@ use crate::engine::{CallEnd, Effect, Failure, NodeId, Token};
 use crate::mutants::{self, Mutant};
 
 impl Engine {
-    /// A read barrier of the application.
+    /// Queues a read barrier of the application for a ReadIndex round.
     pub fn handle_read(&mut self, reader: Waiter) {
         self.calls.reads.add(reader);
     }
 
-    /// A call of the application to transfer leadership to `to`, or to the voter with the longest log.
+    /// Handles the application's call to transfer leadership to `to`; if `None`, to the voter with the longest log.
     pub fn handle_transfer(&mut self, token: Token, to: Option<NodeId>, deadline_ns: u64) {
         match self.transfers.ask(&self.raw, &self.peers.routes, token, to) {
             Some(known) => self.effects.push(known),
@@ -25,26 +25,26 @@ impl Engine {
         }
     }
 
-    /// The node closes: a leader transfers its leadership first. [`Self::has_pending_calls`] is true until that has
-    /// ended, at `deadline_ns` at the latest.
+    /// Prepares for closing the node: a leader transfers its leadership. [`Self::has_pending_calls`] is true until the
+    /// transfer has ended, at `deadline_ns` at the latest.
     pub fn handle_leaving(&mut self, deadline_ns: u64) {
         self.transfers.leave(deadline_ns);
     }
 
-    /// Why this node has no leader, or no connection to it: one sentence for the errors of calls whose deadlines pass.
-    /// Needed only when [`Self::next_deadline_ns`] has come.
+    /// Sets the reason why this node has no leader, or no connection to it: one sentence, for the errors of calls that
+    /// time out. The engine needs it only once [`Self::next_deadline_ns`] has passed.
     pub fn handle_obstacle(&mut self, obstacle: Option<String>) {
         self.calls.obstacles.connection = obstacle;
     }
 
-    /// The application's state machine has applied through this index.
+    /// Records that the application's state machine has applied the log up to and including `index`.
     pub fn handle_application_applied(&mut self, index: u64) {
         self.applier.queue.applied = index;
         self.calls.application.pass(|at| *at <= index);
     }
 
-    /// Starts a ReadIndex round if it can be answered. raft-rs drops the request without a trace if there is no leader,
-    /// or if the leader has committed nothing in its term.
+    /// Starts a ReadIndex round if it can be answered. raft-rs silently drops the request if there is no leader, or
+    /// if the leader has committed nothing in its term.
     pub(super) fn start_read_round(&mut self) {
         let raft = &self.raw.raft;
         let reachable = raft.state == StateRole::Leader || self.peers.routes.contains(&raft.leader_id);
@@ -55,7 +55,7 @@ impl Engine {
             self.answer_reads(readers, index);
             return;
         }
-        // A leader without a vote may have been replaced without knowing it (rule M2).
+        // A leader that is no longer a voter serves no reads: a newer leader may exist (rule M2).
         let has_vote = raft.state != StateRole::Leader || raft.prs().conf().voters().contains(self.id);
         if reachable && has_vote && raft.commit_to_current_term() {
             if let Some(context) = self.calls.reads.start_round() {
@@ -74,7 +74,7 @@ impl Engine {
     }
 
     pub(super) fn continue_transfer(&mut self) {
-        // The application learns of the new leader before its calls for one end.
+        // Publish first, so that the application sees the new leader before its transfer calls end.
         self.publish_leadership();
         self.transfers.work(&mut self.raw, &self.peers.routes, &mut self.calls.transfers, &mut self.effects);
     }
@@ -89,7 +89,7 @@ impl Engine {
         self.has_pending_calls_beside(0)
     }
 
-    /// The same, without `own` proposals of the node itself.
+    /// As [`Self::has_pending_calls`], but ignores the proposals that the node made by itself. `own` is their number.
     pub fn has_pending_calls_beside(&self, own: usize) -> bool {
         self.calls.are_pending_beside(own) || !self.transfers.is_idle()
     }
@@ -129,7 +129,7 @@ impl Engine {
         });
     }
 
-    /// Why calls have reached their deadlines: first for proposals that were not sent, then for reads.
+    /// Two reasons for timeout errors: one for proposals that were not sent, and one for reads.
     fn obstacle(&self) -> [Cow<'static, str>; 2] {
         let known = self.calls.obstacles.connection.clone().map(Cow::Owned);
         match self.raw.raft.leader_id {
@@ -151,7 +151,7 @@ impl Engine {
         }
     }
 
-    /// The node closes: ends every call of the application.
+    /// Fails every pending call of the application, because the node closes.
     pub fn close(&mut self) -> Vec<Effect> {
         let effects = &mut self.effects;
         self.calls.close(&mut |token, failure| effects.push(Effect::Ended(token, CallEnd::Failed(failure))));

@@ -8,8 +8,8 @@ use super::folder::Blob;
 use crate::storage::StorageError;
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// The file is synced each time this many bytes were written. So the last sync is short, and so are syncs of the log,
-/// which on some file systems also wait for the data of other files.
+/// The bytes written between two syncs of the file. This keeps the last sync short. It also keeps syncs of the log
+/// short: on some file systems they wait for the data of other files, too.
 pub(super) const SYNC_BYTES: u64 = 16 << 20;
 
 /// Appends to a file. After the first error nothing more is written, because the state of the file is unknown.

@@ -49,7 +49,7 @@ impl WholeFile {
     }
 }
 
-/// Whether the head has the group, index and term of the name.
+/// Whether `head` and `name` have the same group, index and term.
 pub(super) fn is_head_of(head: &Head, name: &SnapshotName) -> bool {
     (head.group, head.index, head.term) == (name.group, name.index, name.term)
 }

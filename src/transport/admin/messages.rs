@@ -2,9 +2,9 @@
 //!
 //! A tool dials with [`Role::Admin`](crate::transport::Role::Admin) in its Hello. It is not a node, so `from`, `to`,
 //! `identity` and `boot` are 0. After the handshake it sends AdminRequest frames. It need not wait for an answer before
-//! the next request, but the node limits how many it reads ahead. The node answers each request with one AdminResponse
-//! frame, in any order. The answer repeats the number of its request. The body of both frames is a Protobuf message,
-//! preceded by its CRC-32.
+//! the next request, but the node limits how many requests it reads ahead. The node answers each request with one
+//! AdminResponse frame, in any order. The answer repeats the number of its request. The body of both frames is a
+//! Protobuf message, preceded by its CRC-32.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +24,10 @@ pub const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The largest body of an AdminResponse frame.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
-/// The largest size of a list, so that the answer fits into a frame.
+/// The most bytes of a list in an answer, so that the answer fits into a frame.
 const LIST_BYTES_MAX: usize = RESPONSE_BYTES_MAX - (1 << 10);
 
-/// The bytes that each item of a list takes besides its own: the tag and the length.
+/// The bytes that Protobuf adds to each item of a list: its tag and its length.
 const OVERHEAD_BYTES: usize = 4;
 
 /// A request of a tool.
@@ -56,7 +56,7 @@ pub enum AdminAsk {
     /// Take a snapshot, or wait for the one that is being taken.
     #[prost(message, tag = "5")]
     Snapshot(()),
-    /// Transfer leadership to this node; 0 for the voter with the most entries. Only the leader can do this.
+    /// Transfer leadership to the node with this id; 0 for the voter with the longest log. Only the leader can do this.
     #[prost(uint64, tag = "6")]
     TransferLeader(NodeId),
     /// Change the members.
@@ -77,11 +77,11 @@ pub enum AdminAsk {
     /// List the groups besides the first one.
     #[prost(message, tag = "12")]
     Groups(ListGroups),
-    /// A request for one of these groups.
+    /// A request about one group besides the first one.
     #[prost(message, tag = "13")]
     InGroup(InGroup),
-    /// Take a snapshot that this connection can download. With `false`, it contains everything that was committed
-    /// before the request. With `true`, it contains what this node has applied.
+    /// Take a snapshot that this connection can download. The value says whether it may be stale. With `false`, it
+    /// contains everything that was committed before the request. With `true`, it contains what this node has applied.
     #[prost(bool, tag = "21")]
     Backup(bool),
     /// Return a piece of that snapshot's file, from this offset on.
@@ -91,7 +91,8 @@ pub enum AdminAsk {
     /// asked.
     #[prost(message, tag = "23")]
     GroupBackup(GroupBackup),
-    /// Return a piece of a group's snapshot. A node keeps the last files of a connection open.
+    /// Return a piece of a group's snapshot. For each connection, a node keeps only the files of the most recent
+    /// [`AdminAsk::GroupBackup`] requests open.
     #[prost(message, tag = "24")]
     GroupPiece(GroupPiece),
 }
@@ -102,7 +103,7 @@ pub struct GroupBackup {
     /// The group.
     #[prost(uint64, tag = "1")]
     pub group: GroupId,
-    /// As in [`AdminAsk::Backup`].
+    /// Whether the snapshot may be stale, as in [`AdminAsk::Backup`].
     #[prost(bool, tag = "2")]
     pub is_stale: bool,
 }
@@ -138,7 +139,8 @@ pub struct Release {
     /// The holder's fencing token.
     #[prost(uint64, tag = "2")]
     pub token: u64,
-    /// Whether the holder may lose its other locks, too. A client always loses all at once.
+    /// Whether the holder may lose its other locks, too. This concerns a client: it loses its session, and so all its
+    /// locks.
     #[prost(bool, tag = "3")]
     pub with_others: bool,
 }
@@ -157,7 +159,7 @@ pub struct Join {
     /// Its name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The random number of its data directory, 16 bytes.
+    /// The identity of its data directory: 16 random bytes (rule M1).
     #[prost(bytes = "vec", tag = "2")]
     pub identity: Vec<u8>,
     /// The address at which it can be dialled.
@@ -229,7 +231,7 @@ pub enum Answer {
     GroupRemoved(()),
 }
 
-/// The snapshot of a group. Most are so short that the answer has the whole file.
+/// The name and the first piece of a group's snapshot file. Most of these files fit into one piece.
 #[derive(Clone, PartialEq, Message)]
 pub struct GroupFile {
     /// The name of the snapshot's file.
@@ -266,7 +268,7 @@ pub struct ListedLock {
     /// The fencing token.
     #[prost(uint64, tag = "3")]
     pub token: u64,
-    /// Replicated time at which it got the lock; 0 if unknown.
+    /// Replicated time at which the holder got the lock; 0 if unknown.
     #[prost(uint64, tag = "4")]
     pub since_ns: u64,
     /// The number of calls that wait for the lock.
@@ -278,7 +280,8 @@ pub struct ListedLock {
 }
 
 impl LockList {
-    /// A list with as many of `held` as fit into an answer. The request has asked for at most `most`.
+    /// A list with as many of `held` as fit into an answer. `most` is the request's limit: a list that reaches it
+    /// counts as cut.
     pub fn new(held: Vec<HeldClaim>, most: usize, now_ns: u64) -> Self {
         let count = held.len();
         let locks = held.into_iter().map(|HeldClaim { name, holder, since_ns, waiting, note }| {
@@ -299,7 +302,7 @@ impl LockList {
     }
 }
 
-/// The first of these messages, as many as fit into an answer.
+/// Returns the longest prefix of `messages` that fits into an answer.
 pub(super) fn fitting<M: Message>(messages: impl IntoIterator<Item = M>) -> Vec<M> {
     let mut left = LIST_BYTES_MAX;
     let fitting = messages.into_iter().take_while(|message| {
@@ -343,7 +346,7 @@ pub struct Problem {
     /// The node to ask instead ([`ProblemKind::NotLeader`]); 0 if none is known.
     #[prost(uint64, tag = "3")]
     pub leader: NodeId,
-    /// The address at which the answering node reaches it.
+    /// The address at which the answering node reaches `leader`.
     #[prost(string, tag = "4")]
     pub leader_address: String,
 }
@@ -432,13 +435,13 @@ pub struct Status {
     /// Replicated time of the last applied entry.
     #[prost(uint64, tag = "16")]
     pub timestamp_ns: u64,
-    /// The number of this start of the node.
+    /// The boot number, which counts the node's starts (rule S2).
     #[prost(uint64, tag = "17")]
     pub boot: u64,
     /// Proposals of this node that it has not applied yet.
     #[prost(uint64, tag = "18")]
     pub pending_proposals: u64,
-    /// Repeated attempts of this node's proposals.
+    /// How often this node has proposed a command again.
     #[prost(uint64, tag = "19")]
     pub reproposals: u64,
     /// Entries that were skipped because their command had been applied before.
@@ -521,7 +524,7 @@ pub struct Member {
     /// Whether it is the answering node, or connected to it.
     #[prost(bool, tag = "6")]
     pub connected: bool,
-    /// The random number of its data directory, 16 bytes; empty if it is not known.
+    /// The identity of its data directory: 16 random bytes (rule M1); empty if it is not known.
     #[prost(bytes = "vec", tag = "4")]
     pub identity: Vec<u8>,
     /// The metadata that its application has set.
