@@ -66,7 +66,7 @@ STATE: Final = "state"
 _REPLICAS_MAX: Final = 64
 
 _SESSION_TTL_S: Final = 60.0
-"""The time to live of a node's session with a group on other nodes. No lease there is longer."""
+"""The time to live of a node's session with a group on other nodes. No lease in that group may be longer."""
 
 _log = logging.getLogger("aioraft.groups")
 
@@ -100,7 +100,9 @@ class Group(ReplicaCalls[Any], Generic[S]):
         """Do nothing: a group starts with its node."""
 
     async def aclose(self) -> None:
-        """Do nothing: a group ends with its node, or with `Groups.remove`."""
+        """Close the connection, if this process has no copy of the group. Otherwise do nothing: a copy ends with its
+        node, or with `Groups.remove`.
+        """
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -167,7 +169,8 @@ class Groups(Generic[S]):
         self._connections: Connections[S] | None = None
         self._open: dict[str, Group[S]] = {}
         self._stateless: dict[str, int] = {}
-        """The ids of groups whose state is not made yet, by their names. A node may start with thousands."""
+        """The ids of groups whose state is not made yet, by their names. States are made a few at a time, because a
+        node may start with thousands of groups."""
         self._failed: dict[str, Exception] = {}
 
     async def open(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> Group[S]:
@@ -200,8 +203,8 @@ class Groups(Generic[S]):
     async def remove(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
         """Remove the group called `name` with its whole state, on all nodes. Does nothing if there is none.
 
-        Pending calls to it raise `FatalError`. A later `open` creates a new group without any state. Another node may
-        return the removed group for a moment, whose calls raise `FatalError`: call `open` again.
+        Pending calls to it raise `FatalError`. A later `open` creates a new group without any state. On another node,
+        `open` may still return the removed group for a moment. Its calls raise `FatalError`: call `open` again.
 
         `timeout` and errors are as with `open`.
         """
@@ -273,7 +276,7 @@ class Groups(Generic[S]):
             group = Group(self._node_groups.node, self._kind, name, make_state(self._make))
             self._open[name] = self._node_groups.start(group, group_id)
         except (NodeClosedError, FatalError):
-            pass  # the node has ended, which its calls say
+            pass  # the node has ended: its next call raises the error
         except Exception as error:
             self._failed[name] = error
             _log.exception("%s %r has no state on this node: %s", self._kind, name, error)
@@ -313,8 +316,8 @@ class NodeGroups:
         return self._core
 
     async def catch_up(self) -> None:
-        """Wait, after a start, until this node knows where the copies are now. It would use those that it had before,
-        and their calls would fail when it learns that they have moved.
+        """Wait, once after a start, until this node's table of groups is current. Otherwise `open` could return a copy
+        that has moved to another node meanwhile, and calls to that copy would fail.
         """
         if not self._has_caught_up:
             await self.node._core.read_barrier(None)
@@ -387,7 +390,7 @@ class NodeGroups:
         return iter([group for groups in self._kinds.values() for group in groups._all_open()])
 
     async def close_remote(self) -> list[str]:
-        """End the connections to groups on other nodes; return the locks that the calling task has lost by that."""
+        """End the connections to groups on other nodes; return the calling task's locks that are lost as a result."""
         remote = [group for groups in self._kinds.values() for group in groups._remote()]
         if not remote:
             return []
@@ -409,7 +412,7 @@ class NodeGroups:
 
 
 def checked_id(group_id: int) -> int:
-    """Return the id of a group that `Groups.create` of the core has returned. Raise `ConfigError` for 0."""
+    """Return `group_id`, a result of `_core.Groups.create`. Raise `ConfigError` for 0: there are too many groups."""
     if group_id == 0:
         raise ConfigError("the cluster has 10,000 groups already: remove some")
     return group_id
@@ -461,7 +464,7 @@ async def within(seconds: float | None, what: str) -> AsyncGenerator[None]:
 T = TypeVar("T", bound=Replicated)
 
 _SWEPT_MIN: Final = 16
-"""A process with fewer connections does not look for those that have ended."""
+"""The least number of connections at which `Connections._sweep` looks for ended ones."""
 
 
 class RemoteGroup(Group[S]):
@@ -478,13 +481,13 @@ class RemoteGroup(Group[S]):
         forget: Callable[[RemoteGroup[S]], None],
     ) -> None:
         """`home` is the node or client whose thread and credentials it uses. `forget` is called when it is closed."""
-        super(Group, self).__init__(home.config)  # not that of `Group`, which lets the state apply entries
+        super(Group, self).__init__(home.config)  # skips `Group.__init__`, which sets up a state machine
         self._home = home
         self._cluster = home.cluster
         self._kind = kind
         self._name = name
         self.group_id = group_id
-        self._session_ttl = session_ttl  # its end frees all locks, so no lease may be longer
+        self._session_ttl = session_ttl  # the session's end frees all its locks, so no lease may be longer
         self._state = state
         self._forget = forget
         self._remote = Remote(self._config, {STATE: state} if isinstance(state, Replicated) else {})
@@ -518,7 +521,7 @@ class RemoteGroup(Group[S]):
         await self._close(0.0)
 
     async def close_with_home(self) -> None:
-        """The same in half of the time, because the node or client needs the rest to close."""
+        """Close as `aclose` does, within half of `Config.close_timeout`. The node or client needs the other half."""
         self._is_process_ending = self._home._is_process_ending
         await self._close(self._config.close_timeout / 2)
 
@@ -588,10 +591,10 @@ class Connections(Generic[S]):
             del self._open[group.name]
 
     async def get(self, name: str, group_id: int, addresses: list[str]) -> RemoteGroup[S] | None:
-        """Return the group with this name and id, or a later one. Return None if it was removed meanwhile."""
+        """Return the group with this name, and with this id or a higher one. Return None if it was removed."""
         async with self._opening.setdefault(name, asyncio.Lock()):
             group = self.get_open(name)
-            if group is None or group.group_id < group_id:  # the earlier one was removed, and may not know it yet
+            if group is None or group.group_id < group_id:  # a lower id is a removed group, even if still open
                 state = make_state(self._make)
                 check_state(state)
                 group = RemoteGroup(self._home, self._ttl, self._kind, name, group_id, state, self.forget)
@@ -605,7 +608,7 @@ class Connections(Generic[S]):
             return group
 
     def _sweep(self) -> None:
-        """Forget connections that have ended with their groups, each time that there are twice as many."""
+        """Forget the connections of removed groups, whenever the number of connections has doubled."""
         if len(self._open) >= self._sweep_at:
             self._open = {group.name: group for group in self.all_open()}
             self._sweep_at = max(2 * len(self._open), _SWEPT_MIN)
@@ -615,7 +618,7 @@ class Connections(Generic[S]):
 
 
 async def close_all(groups: list[RemoteGroup[Any]]) -> list[str]:
-    """Close connections before the node or client ends; return the locks that the calling task has lost by that."""
+    """Close connections before the node or client ends; return the calling task's locks that are lost as a result."""
     ended = await asyncio.gather(*(group.close_with_home() for group in groups), return_exceptions=True)
     return [str(error) for error in ended if isinstance(error, LockLostError)]
 

@@ -1,9 +1,9 @@
-"""What a node does at its start: it binds its address, finds its place in the cluster if it has a name, and logs both.
+"""What a node does at its start: it binds its address, finds its place in the cluster if it has `name=`, and logs both.
 
-Its place is its id, with the members that it knows at first. The data directory records the id. Without such a record,
-the node asks the seeds, and a cluster that answers gives it an id. If there is no cluster yet, the first
-`bootstrap_expect` seeds form one once they are all connected. A founder that has lost its disk finds the existing
-cluster, and joins it as a new node. So all pods can have the same manifest.
+A node's place is its id and its initial list of members. The data directory records the id. Without such a record, the
+node asks the seeds (the addresses in `seeds=`), and a cluster that answers gives it an id. If there is no cluster yet,
+the first `bootstrap_expect` seeds, the founders, form one once they are all connected. A founder that has lost its disk
+finds the existing cluster, and joins it as a new node. So all pods in Kubernetes can have the same manifest.
 """
 
 from __future__ import annotations
@@ -137,7 +137,9 @@ def announce(node_id: int, cluster: str, address: str, *, insecure: bool) -> Non
 
 
 def announce_memory(node_id: int, *, is_meant: bool) -> None:
-    """Warn that a log is in memory, once in a process, and not if `is_meant`: a test has many such nodes."""
+    """Log that a node's log is in memory. Only the first such line of a process is a warning, because a test has many
+    such nodes. With `is_meant`, which `aioraft.testing` sets, it is never a warning.
+    """
     global _has_warned_of_memory
     level = logging.INFO if is_meant or _has_warned_of_memory else logging.WARNING
     _has_warned_of_memory |= level == logging.WARNING
@@ -172,10 +174,10 @@ _DELAYS = (0.1, 0.2, 0.5, 1.0, 2.0)
 _WARN_EVERY = 10.0
 """Seconds between two warnings that the node has no place yet."""
 _FOUNDED: frozenset[Kind] = frozenset({"refused", "timed-out", "unknown", "not-leader"})
-"""Answers that only a node of a formed cluster gives."""
+"""The kinds of `AdminError` that only a node of a formed cluster returns."""
 _LEVELS: dict[Kind, int] = {"turned-away": logging.WARNING, "unsupported": logging.WARNING, "refused": logging.INFO}
 """The log levels of refusals by seeds. WARNING: an operator must act, for example because the seed belongs to another
-cluster. INFO: the cluster refuses the node while the former node of its name still counts as running. All other
+cluster. INFO: the cluster refuses the node while a member with the same name still seems to run. All other
 refusals are normal while a cluster starts."""
 _NAME_BYTES_MAX = 253
 
@@ -217,8 +219,8 @@ class Seeds:
         found = None if data_dir is None else await asyncio.to_thread(self._recorded, data_dir)
         if found is not None and found.is_final:
             return found
-        # A directory whose cluster was never formed has not voted, so its id may change. Its identity stays, because a
-        # cluster may know it.
+        # A node whose cluster was never formed has not voted, so its id may change. The directory keeps its identity,
+        # because a cluster may have recorded it.
         identity = secrets.randbits(128) if found is None else found.identity
         place = await self._ask_all(identity)
         if place is None and not self._is_founded:
@@ -229,7 +231,9 @@ class Seeds:
         return dataclasses.replace(place, is_new=not is_known)
 
     async def leader_or_place(self, core: Core, place: Place) -> Place | None:
-        """Return None once `core`, which was started with `place`, knows a leader; or another place from a cluster."""
+        """Wait until `core`, which was started with `place`, knows a leader, and return None. If an existing cluster
+        first gives the node another id, return that place instead.
+        """
         if place.is_final:
             await leader_known_to(core)
             return None
@@ -313,7 +317,7 @@ class Seeds:
         return Place(number, self.name, self._beside(number, members), identity, is_new=True, is_final=True)
 
     def _beside(self, number: int, members: dict[int, str]) -> dict[int, str]:
-        # This node has this address now, so it must not look for a former member there.
+        # Omit a former member whose address is now this node's own: it must not be dialled.
         others = {other: address for other, address in members.items() if not _same(address, self.advertise)}
         return {**others, number: self.advertise}
 

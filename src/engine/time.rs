@@ -8,20 +8,22 @@ use crate::mutants::{self, Mutant};
 pub struct Now {
     /// Nanoseconds of a monotonic clock that includes suspend.
     pub boottime_ns: u64,
-    /// Nanoseconds since the Unix epoch, for display only: it can jump.
+    /// Nanoseconds since the Unix epoch. This clock can jump, so stamps do not depend on it.
     pub wall_ns: u64,
 }
 
 impl Now {
-    /// The date at boottime 0. It changes only when the wall clock is set or slewed. `None` if the machine has no date.
+    /// The wall-clock time at boottime 0. It changes only when the wall clock is set or slewed. `None` if the wall
+    /// clock reads 0.
     pub fn epoch_ns(&self) -> Option<i64> {
         let (wall_ns, boottime_ns) = (i64::try_from(self.wall_ns).ok()?, i64::try_from(self.boottime_ns).ok()?);
         (wall_ns > 0).then(|| wall_ns.saturating_sub(boottime_ns))
     }
 
-    /// How far this date is ahead of the cluster's; negative if it is behind. `others` are the [`Self::epoch_ns`] of
-    /// the peers. The cluster's wall-clock time is the median of all, so that one wrong clock changes nothing. Of two in
-    /// the middle it is the later one: if the date went back, timers would claim ticks again.
+    /// How far this machine's wall clock is ahead of the cluster's; negative if it is behind. `others` are the
+    /// [`Self::epoch_ns`] of the peers. The cluster's wall-clock time is the median of all clocks, so that one wrong
+    /// clock changes nothing. With an even number of clocks, it is the later of the two middle ones: if the time went
+    /// back, timers would claim ticks again.
     pub fn ahead_ns(&self, others: impl Iterator<Item = i64>) -> i64 {
         let Some(own) = self.epoch_ns() else { return 0 };
         let mut all: Vec<_> = others.chain([own]).collect();
@@ -30,7 +32,7 @@ impl Now {
     }
 }
 
-/// Stamps entries as the leader: with the last stamp in its log at the election, plus the time since then.
+/// Computes a leader's stamps: the last stamp in its log at its election, plus the time since then.
 #[derive(Debug, Default)]
 pub struct Stamper(Option<LeaderTerm>);
 
@@ -38,9 +40,9 @@ pub struct Stamper(Option<LeaderTerm>);
 #[derive(Debug)]
 struct LeaderTerm {
     term: u64,
-    /// The stamp at its beginning.
+    /// The stamp at the beginning of the term.
     base_ns: u64,
-    /// Boottime at its beginning.
+    /// Boottime at the beginning of the term.
     since_ns: u64,
     newest_ns: u64,
 }
@@ -51,9 +53,9 @@ impl Stamper {
         self.0.as_ref().is_some_and(|last| last.term == term)
     }
 
-    /// This node leads in `term` from now on, and `log_ns` is the last stamp in its log. Later stamps on entries that
-    /// were replaced in the log do not count, even if this node wrote them: time would jump to that of an isolated
-    /// leader, and locks and sessions would expire at once.
+    /// Begins `term` as the leader. `log_ns` is the last stamp in this node's log. Stamps of overwritten entries are
+    /// ignored, even if this node wrote them. An isolated leader's stamps can be far ahead: continuing from them would
+    /// expire locks and sessions at once.
     pub fn lead(&mut self, term: u64, log_ns: u64, now: Now) {
         let log_ns = match &self.0 {
             Some(last) if mutants::on(Mutant::StampFromCutOff) => log_ns.max(last.newest_ns),
@@ -62,7 +64,8 @@ impl Stamper {
         self.0 = Some(LeaderTerm { term, base_ns: log_ns, since_ns: now.boottime_ns, newest_ns: log_ns });
     }
 
-    /// The boottime at which this node's stamps reach `stamp_ns` in `term`; `u64::MAX` if it does not stamp then.
+    /// The boottime at which this node's stamps reach `stamp_ns` in `term`; `u64::MAX` if `term` is not the term of the
+    /// last [`Self::lead`].
     pub fn reaches_ns(&self, term: u64, stamp_ns: u64) -> u64 {
         let last = self.0.as_ref().filter(|last| last.term == term);
         last.map_or(u64::MAX, |last| last.since_ns.saturating_add(stamp_ns.saturating_sub(last.base_ns)))

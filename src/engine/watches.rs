@@ -1,4 +1,5 @@
-//! Calls that wait for a change of a lock's holders.
+//! Calls that wait for a change of a lock's holders. A claim is a request for a lock: it waits, or it holds the lock. A
+//! [`Token`] identifies a call, and is not a fencing token.
 
 use std::collections::BTreeMap;
 
@@ -7,18 +8,18 @@ use super::{NodeId, Token};
 
 #[derive(Debug, Default)]
 pub struct Watches {
-    /// Calls that wait for a claim to hold or to end, by its owner and id.
+    /// Calls that wait until a claim is granted or ends, by the claim's owner and id.
     claims: BTreeMap<(NodeId, ClaimId), Vec<(Token, Until)>>,
-    /// Calls that wait until a name has other holders than those with these fencing tokens.
+    /// Calls that wait until a lock's holders change, by the lock's name. Each has the fencing tokens that it last saw.
     holders: BTreeMap<String, Vec<(Token, Vec<u64>)>>,
 }
 
 /// What ends the wait for a claim, besides the end of the claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
-    /// The claim holds.
+    /// The claim is granted.
     Holds,
-    /// Nothing else.
+    /// Only the end of the claim ends the wait.
     Gone,
 }
 
@@ -26,7 +27,7 @@ pub enum Until {
 pub type Answered = (Token, ClaimAnswer);
 
 impl Watches {
-    /// `token` waits for this claim. Returns the answer if it is known already.
+    /// Adds the call `token`, which waits for `claim`. If the answer is known already, returns it instead.
     pub fn add_claim(
         &mut self,
         table: &Coordination,
@@ -46,8 +47,8 @@ impl Watches {
         Some((token, answer))
     }
 
-    /// `token` waits until `name` has other holders than those with the fencing tokens `seen`. Returns the answer if it
-    /// is known already.
+    /// Adds the call `token`, which waits until the fencing tokens of the holders of lock `name` differ from `seen`. If
+    /// the answer is known already, returns it instead.
     pub fn add_name(&mut self, table: &Coordination, token: Token, name: String, seen: Vec<u64>) -> Option<Answered> {
         let holders = table.holders(&name);
         if are(holders, &seen) {
@@ -79,7 +80,7 @@ impl Watches {
         answered.into_iter().map(|(token, _)| (token, ClaimAnswer::Holders(holders.to_vec()))).collect()
     }
 
-    /// A snapshot has replaced the table. Takes the calls that this answers.
+    /// Takes the calls that `table` answers, after a snapshot has replaced it.
     pub fn replaced(&mut self, table: &Coordination) -> Vec<Answered> {
         let claims = std::mem::take(&mut self.claims);
         let claims = claims.into_iter().flat_map(|(claim, waiting)| waiting.into_iter().map(move |it| (claim, it)));
@@ -101,7 +102,7 @@ impl Watches {
         });
     }
 
-    /// The node closes: takes all.
+    /// Takes all calls, when the node closes.
     pub fn take_all(&mut self) -> Vec<Token> {
         let holders = std::mem::take(&mut self.holders).into_values().flatten().map(|(token, _)| token);
         let claims = std::mem::take(&mut self.claims).into_values().flatten().map(|(token, _)| token);

@@ -35,11 +35,12 @@ pub struct Members {
     pub formation: Formation,
     /// What this node's disk held when it started.
     held: DurableState,
-    /// The numbers of two node records: the last one handed to the log, and the last durable one.
+    /// Each write of the node record has a number. `handed` is the last write passed to the log, and `durable` the last
+    /// durable one.
     handed: u64,
     durable: u64,
-    /// The number of the record that first contains a peer's latest start. Without a number, the start was durable
-    /// before this node started.
+    /// For each peer, the number of the first write that contains the peer's latest start. If a peer has no entry, its
+    /// start was durable before this node started.
     admitted_at: BTreeMap<NodeId, u64>,
     /// Addresses of members that this node knows only from peers, because its own log lags behind.
     reported_addresses: BTreeMap<NodeId, String>,
@@ -71,10 +72,10 @@ impl Members {
         }
     }
 
-    /// Returns the peers to dial at the start, with their addresses. The configured list, the log and the last
-    /// connections may each be outdated, so all their addresses are tried. Nodes that are only in the list are dialled
-    /// too until this node [has a leader](Self::extra_peers), because all members that its log contains may have been
-    /// replaced.
+    /// Returns the peers to dial at the start, with their addresses. Addresses come from `listed` (the configured
+    /// `members=`), the log and the last connections. Each source may be outdated, so all are tried. Nodes that are
+    /// only in `listed` are dialled too, until this node [has a leader](Self::extra_peers): all members in its log may
+    /// have been replaced.
     pub fn dialled(&self, listed: &BTreeMap<NodeId, String>) -> BTreeMap<NodeId, Addresses> {
         let membership = self.formation.membership();
         let non_members = self.listed_non_members(listed);
@@ -105,8 +106,8 @@ impl Members {
         addresses.collect()
     }
 
-    /// Returns the nodes of this list that this node knows neither as members nor as removed ones. Empty before the
-    /// cluster is formed.
+    /// Returns the nodes in `listed` that are neither known members nor known to be removed. Empty before the cluster
+    /// is formed.
     pub fn listed_non_members(&self, listed: &BTreeMap<NodeId, String>) -> Vec<NodeId> {
         let membership = self.formation.membership();
         if !self.formation.is_formed() {
@@ -143,7 +144,8 @@ impl Members {
     }
 
     /// Returns the addresses of members in a peer's report that this node does not know, because its log lags behind.
-    /// This node must dial them: one may lead, and not know this node's address. Each address is returned once.
+    /// This node must dial them: one of them may be the leader, and lack this node's address. Each address is returned
+    /// once.
     pub fn learn_addresses(&mut self, report: &Report) -> Vec<(NodeId, String)> {
         let ours = self.formation.membership();
         let knows_more = |theirs: &&Membership| self.formation.is_formed() && theirs.version > ours.version;
@@ -159,9 +161,9 @@ impl Members {
         news
     }
 
-    /// Returns the nodes that have left the cluster since `before`. When this node becomes a member itself, listed
-    /// nodes that are no members count as well. So do removed nodes that are `connected`: they may have been added and
-    /// removed since `before`.
+    /// Returns the nodes that have left the cluster since the membership `before`. If this node has just become a
+    /// member, the result includes `listed` nodes that are not members. It also includes removed nodes that are
+    /// `connected`, or whose address a peer has reported: they may have been added and removed since `before`.
     pub fn gone(
         &mut self,
         before: &Membership,
@@ -184,12 +186,13 @@ impl Members {
         self.ended
     }
 
-    /// Records that this node no longer belongs to the cluster. The caller must trust the source.
+    /// Records that this node no longer belongs to the cluster. Call it only on information from a trusted source.
     pub fn end(&mut self, why: Ended) {
         self.ended.get_or_insert(why);
     }
 
-    /// Records that this node was removed or superseded, if that is why a peer's report does not fit this node's.
+    /// Calls [`Self::end`] if `mismatch` shows that this node was removed, or that the cluster was recovered without it
+    /// (superseded).
     pub fn note(&mut self, mismatch: &Mismatch) {
         match mismatch {
             Mismatch::Removed(id) if *id == self.record.id => self.end(Ended::Removed),
@@ -231,7 +234,8 @@ impl Members {
         self.admitted_at.get(&peer).is_none_or(|number| *number <= self.durable)
     }
 
-    /// Remembers what `peer` holds on its disk. `note` returns whether that is new.
+    /// Updates the record of what `peer` has on its disk. `note` makes the update, and returns whether it changed the
+    /// record.
     pub fn note_peer(&mut self, peer: NodeId, note: impl FnOnce(&mut PeerRecord) -> bool) {
         if let Some(peer_record) = self.record.peers.get_mut(&peer) {
             self.is_changed |= note(peer_record);
@@ -256,7 +260,7 @@ fn lineage(identities: Option<&Identities>) -> u128 {
     identities.and_then(|identities| identities.values().next().copied()).unwrap_or_default()
 }
 
-/// Decides for the network who may connect, based on [`Members`].
+/// Decides which nodes and tools may connect, based on [`Members`]. The network calls it in each handshake.
 pub struct Gate {
     members: Rc<RefCell<Members>>,
     /// Wakes the driver when there is a record to write.
@@ -273,7 +277,7 @@ impl Gate {
         Self { members, driver, stored: Notify::new(), admin_from }
     }
 
-    /// Another record is durable: handshakes that wait for it check again.
+    /// Wakes the handshakes that wait for a durable record. Called after each write of the record is durable.
     pub fn stored(&self) {
         self.stored.notify_waiters();
     }

@@ -12,10 +12,10 @@ use crate::transport::{Hello, NetworkEvent};
 /// The number of a machine. The node that runs on it has an id of its own.
 pub type MachineId = usize;
 
-/// In events for the checkers, clients without a replica count as machines with numbers from here on.
+/// The first machine number of clients without a replica. Events for the checkers treat such clients as machines.
 pub const REMOTES: MachineId = 1 << 16;
 
-/// The number of a connection. No two connections of a run have the same.
+/// The number of a connection. It is unique within a run.
 pub type ConnectionId = u64;
 
 /// The end of a connection that dialled. [`ACCEPTOR`] is the other one.
@@ -28,7 +28,7 @@ pub const ACCEPTOR: usize = 1;
 pub struct Place {
     /// The machine.
     pub machine: MachineId,
-    /// The start: each one on that machine has the next number.
+    /// The number of the start. It grows by one with each start on that machine.
     pub incarnation: u64,
 }
 
@@ -39,14 +39,14 @@ pub struct OutgoingStream {
     pub queue: VecDeque<Packet>,
     /// When the last of them arrives.
     pub last_arrival: Time,
-    /// How many packets arrived at a blocked link. They are delivered when it works again.
+    /// How many packets are held back by a blocked link. They are delivered when the link works again.
     pub stalled: usize,
 }
 
 /// One connection.
 #[derive(Debug)]
 pub struct Connection {
-    /// The processes that dialled and that were dialled.
+    /// The two processes, indexed by [`DIALLER`] and [`ACCEPTOR`], as are the other arrays.
     pub ends: [Place; 2],
     /// The hello messages of both.
     pub hellos: [Rc<Hello>; 2],
@@ -88,7 +88,7 @@ pub struct Wires {
     links: BTreeMap<(MachineId, MachineId), MachineLink>,
     /// How many of 1,000 packets are lost.
     pub loss_per_mille: u32,
-    /// Packets that will be sent again on the next connection: sender, receiver, packets.
+    /// Packets of a broken connection that will be sent again on the next one: sender, receiver, packets.
     pub replays: Vec<(Place, Place, Vec<Packet>)>,
     /// The newest connection on which a packet has arrived, by sender and receiver.
     pub newest: BTreeMap<(MachineId, MachineId), ConnectionId>,
@@ -126,7 +126,8 @@ impl Wires {
         self.connections.iter().filter(|(_, connection)| are_theirs(connection)).map(|(id, _)| *id).collect()
     }
 
-    /// The packets that had arrived at a blocked link which works again: their connections and senders.
+    /// Takes the packets that were held back by links which now work again. Returns the connection and the sending end
+    /// of each.
     pub fn take_stalled(&mut self) -> Vec<(ConnectionId, usize)> {
         let Self { connections, links, .. } = self;
         let mut stalled = Vec::new();
@@ -142,7 +143,7 @@ impl Wires {
         stalled
     }
 
-    /// Adds a connection after the dialled process has admitted the other one, which gets the answer at `answered`.
+    /// Adds a connection that the acceptor has admitted. The dialler receives the acceptor's answer at time `answered`.
     pub fn connect(&mut self, since: Time, ends: [Place; 2], hellos: [Rc<Hello>; 2], answered: Time) -> ConnectionId {
         self.next += 1;
         let streams = [OutgoingStream::default(), OutgoingStream { last_arrival: answered, ..Default::default() }];
@@ -159,8 +160,8 @@ pub struct PeerConnections {
     pub dialled: Option<ConnectionId>,
     /// The connections that the peer dialled, oldest first.
     pub inbound: Vec<ConnectionId>,
-    /// The newest start of the peer that is not known to have ended: its boot number, and the machine at which this
-    /// process has dialled it (`transport::peer::ended`).
+    /// The peer's newest start, unless it is known to have ended: its boot number, and the machine at which this
+    /// process has dialled it. If that machine refuses a connection, the start has ended (`transport::peer::ended`).
     pub start: Option<(u64, Option<MachineId>)>,
     /// The route that was last reported to the node.
     pub reported: Option<ConnectionId>,

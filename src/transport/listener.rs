@@ -31,8 +31,9 @@ struct PendingHandshake {
 /// Pending handshakes, oldest first.
 type PendingHandshakes = Rc<RefCell<Vec<PendingHandshake>>>;
 
-/// If an address has too many pending handshakes, drops its oldest. If there are too many in all, drops the oldest of the
-/// address that has the most, so that one address cannot keep peers at other addresses out. Returns that address.
+/// Drops a pending handshake if there are too many, and returns its address. If `source` exceeds the limit per address,
+/// its oldest handshake is dropped. If the total exceeds its limit, the address with the most handshakes loses its
+/// oldest. So one address cannot keep peers at other addresses out.
 fn make_room(pending: &mut Vec<PendingHandshake>, source: IpAddr, options: &NetworkOptions) -> Option<IpAddr> {
     let of = |source| pending.iter().filter(|other| other.source == source).count();
     let crowded_source = if of(source) > options.handshakes_per_address_max {
@@ -122,7 +123,7 @@ async fn answer(peers: Rc<Peers>, handshakes: PendingHandshakes, socket: TcpStre
         Ok(Err(HandshakeError::Tls(TlsHandshakeError::ByThem(refusal)))) => {
             peers.refused_tls(source, false, from, &refusal)
         }
-        // The log limit ignores the error's text, because an unauthenticated sender can choose it.
+        // Log lines are rate-limited by the error's kind, because an unauthenticated sender can vary its text.
         Ok(Err(error)) => {
             if peers.may_log_unauthenticated((source, discriminant(&error))) {
                 tracing::info!(node = peers.me, %from, %error, "dropped a connection during its handshake");

@@ -16,11 +16,12 @@ use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, NodeId, Token};
 use crate::ids::waits_for_application;
 use crate::mutants::{self, Mutant};
 
-/// An application whose alarms are in the past gets the next entry after this time.
+/// The least time between a time entry and the next one for the application's alarm. A time entry has no content, and
+/// only advances replicated time.
 const OVERDUE_PAUSE_NS: u64 = 1_000_000;
 
 impl Engine {
-    /// A call of the application waits for its `claim` to hold the lock or to end, as `until` says.
+    /// Adds a call of the application that waits until its `claim` is granted or ends; `until` selects which.
     pub fn handle_claim_watch(&mut self, token: Token, claim: ClaimId, until: Until) {
         self.handle_clients_claim_watch(token, self.id, claim, until);
     }
@@ -36,17 +37,17 @@ impl Engine {
         self.calls.watches.forget(is_over);
     }
 
-    /// A call of the application waits until the holders of the lock `name` are others than those with the fencing
-    /// tokens `seen`.
+    /// Adds a call of the application that waits until the fencing tokens of the holders of lock `name` differ from
+    /// `seen`.
     pub fn handle_holders_watch(&mut self, token: Token, name: String, seen: Vec<u64>) {
         let answered = self.calls.watches.add_name(&self.applier.state.coordination, token, name, seen);
         self.answer(answered);
     }
 
-    /// The application has something to do at this replicated time; `u64::MAX` for never. The applications of all
-    /// replicas set the same time, and the leader appends an entry when it is due.
+    /// Sets the application's alarm: the replicated time at which it needs an entry, or `u64::MAX` for never. The
+    /// applications of all replicas set the same time, and the leader appends a time entry when it is due.
     pub fn handle_alarm(&mut self, at_ns: u64) {
-        // The last time entry does not serve a time that the application sets after it, even if that is in the past.
+        // An alarm that is set after the last time entry needs a new entry, even if the alarm is in the past.
         let last = self.leading.as_ref().and_then(|leading| leading.time_entry);
         let earliest_ns = last.map_or(0, |last| last.at_ns.saturating_add(OVERDUE_PAUSE_NS));
         self.applier.queue.alarm_ns = at_ns.max(earliest_ns);
@@ -134,7 +135,7 @@ impl Engine {
         &self.applier.state.coordination
     }
 
-    /// Whether an earlier start of this node still has claims. Any command of this start about locks ends them.
+    /// Whether an earlier start of this node still has claims. The current start's first command about locks ends them.
     pub fn has_claims_of_earlier_start(&self) -> bool {
         self.coordination().boot_of(self.id).is_some_and(|boot| boot < self.settings.boot)
     }
@@ -145,7 +146,7 @@ impl Engine {
         self.answer_watches(&events);
     }
 
-    /// An installed snapshot has replaced all claims.
+    /// Answers waiting calls after an installed snapshot has replaced all claims.
     pub(super) fn claims_installed(&mut self) {
         let answered = self.calls.watches.replaced(&self.applier.state.coordination);
         self.answer(answered);
@@ -158,20 +159,20 @@ impl Engine {
         }
     }
 
-    /// Ends calls once the application has applied everything up to here, so that a lock's new holder sees what the
-    /// last one wrote.
+    /// Answers calls. Each ends once the application has reached the engine's applied index, so that a lock's new
+    /// holder sees what the previous holder wrote.
     pub(super) fn answer(&mut self, answered: impl IntoIterator<Item = Answered>) {
         let index = self.applier.state.index;
         for (token, answer) in answered {
             self.effects.push(Effect::Ended(token, CallEnd::Answered { index, answer }));
-            // There may be no application that could apply it.
+            // The node's own calls and those of tools do not wait: there may be no application to apply the entry.
             if waits_for_application(token) {
                 self.calls.application.push(Waiter { token, deadline_ns: u64::MAX }, index);
             }
         }
     }
 
-    /// Appends an entry without content if something is due. In an idle cluster, no other entry may come to advance
+    /// Appends a time entry if an expiry or an alarm is due. An idle cluster has no other entries that would advance
     /// replicated time.
     pub(super) fn append_time_entry(&mut self, leading: &mut LeaderState, now: Now) {
         if self.time_entry_due_ns(leading) > now.boottime_ns {
@@ -182,10 +183,10 @@ impl Engine {
         leading.time_entry = Some(TimeEntry { at_ns, is_appended });
     }
 
-    /// When a leader has to append the next entry without content, in nanoseconds of boottime, or `u64::MAX`.
+    /// When a leader has to append the next time entry, in nanoseconds of boottime, or `u64::MAX`.
     pub(super) fn time_entry_due_ns(&self, leading: &LeaderState) -> u64 {
-        // The last such entry has served all that was due by then, even if an application hangs and has not moved its
-        // alarm.
+        // Times up to the last time entry's stamp need no further entry, even if an application hangs and has not moved
+        // its alarm.
         let last_ns = leading.time_entry.map_or(0, |entry| entry.at_ns);
         let clients_ns = self.applier.state.clients.earliest_expiry_ns();
         let table = &self.applier.state.coordination;

@@ -22,12 +22,14 @@ pub(super) type Record = (Vec<u8>, Vec<u8>);
 /// The format version that this build writes.
 pub(super) const VERSION: u8 = 1;
 
-/// Key of the bounds: truncated index, truncated term, last index.
+/// Key of the log's bounds: the index and term of the entry before its first one, and its last index.
 pub(super) const BOUNDS: &[u8] = b"b";
-/// Key of the term runs. They are stored so that opening a log reads no entries.
+/// Key of the term runs: the first index of each term in the log. They are stored so that opening a log reads no
+/// entries.
 pub(super) const TERMS: &[u8] = b"t";
-/// Key of the hard state and of the index of the last configuration change. Every build writes this record with each
-/// batch of entries. So an older build, which does not know the index, removes it instead of leaving an outdated one.
+/// Key of the hard state and of the index of the last configuration change. The two share a record because every build
+/// rewrites this record with each batch of entries. So a build that does not know the index field drops it, and cannot
+/// leave an outdated index behind.
 pub(super) const HARD_STATE: &[u8] = b"h";
 /// Key of the sequence number of the batch.
 pub(super) const SEQUENCE: &[u8] = b"s";
@@ -44,7 +46,7 @@ pub(super) fn record_key(key: &[u8]) -> Vec<u8> {
     full
 }
 
-/// Puts the version and the group in front of a payload.
+/// Seals a payload: puts the version and the group in front of it.
 pub(super) fn seal(group: GroupId, payload: &[u8]) -> Vec<u8> {
     let mut record = Vec::with_capacity(HEADER_LEN + payload.len());
     record.push(VERSION);
@@ -83,7 +85,7 @@ struct HardStateRecord {
     vote: u64,
     #[prost(uint64, tag = "3")]
     commit: u64,
-    /// Missing in records of older builds.
+    /// The index of the last configuration change. Builds that do not know this field omit it.
     #[prost(uint64, optional, tag = "15")]
     last_change: Option<u64>,
 }

@@ -20,18 +20,18 @@ pub const ANSWERS_BYTES_MAX: usize = 128 << 20;
 /// The longest answer. It fits into a frame even after other answers.
 pub const ANSWER_BYTES_MAX: usize = ANSWERS_BYTES_MAX - FRAME_BYTES_SOFT_MAX - ANSWER_FIXED_BYTES;
 
-/// The most bytes of an answer in a frame besides the application's data.
+/// The largest overhead of an answer: its bytes in a frame, without the application's data.
 const ANSWER_FIXED_BYTES: usize = 32;
 
-/// A host's limit for ClientRequest frames is this much above its longest payload. The room is for small requests,
-/// which take more memory than they have bytes ([`REQUEST_WEIGHT`]).
+/// How much a host's limit for ClientRequest frames exceeds its limit for payloads. The margin is for small requests,
+/// because each request counts as its bytes plus [`REQUEST_WEIGHT`].
 pub const REQUESTS_SPARE_BYTES: usize = 4 << 20;
 
 /// The memory that a request takes in the host besides its bytes.
 pub const REQUEST_WEIGHT: usize = 128;
 
-/// The longest request that a host accepts if this is its longest payload. After a longer one it would close the
-/// connection, and so interrupt all other calls.
+/// The longest request that a host accepts, given its limit for payloads. A longer request would make the host close
+/// the connection, which interrupts all other calls.
 pub fn request_bytes_max(payload_bytes_max: u64) -> usize {
     usize::try_from(payload_bytes_max).unwrap_or(usize::MAX).saturating_add(REQUESTS_SPARE_BYTES - REQUEST_WEIGHT)
 }
@@ -43,7 +43,8 @@ pub enum ClientRequest<'a> {
     Open {
         /// The client's session, or 0 for a new one.
         session: u64,
-        /// A new session expires if the cluster receives nothing from the client for this long, in replicated time.
+        /// The time to live of a new session, in replicated time. The session expires if the cluster receives nothing
+        /// from the client for this long.
         ttl_ns: u64,
     },
     /// [`ClientRequest::Open`] for a session in another group than the first one. It can also be answered by
@@ -95,7 +96,7 @@ pub enum ClientAsk<'a> {
     /// Applied commands after the index `after`, about `max_bytes` of them. The answer is a
     /// [`crate::transport::client::answers::Range`].
     Range {
-        /// An index.
+        /// The range begins after this index.
         after: u64,
         /// Stop after the command that reaches this size.
         max_bytes: u64,
@@ -125,8 +126,8 @@ pub enum ClientAsk<'a> {
         /// The query.
         payload: &'a [u8],
     },
-    /// The holders of locks: [`crate::transport::admin::messages::LockList`] in Protobuf. Only for hosts whose status
-    /// says that they support it.
+    /// The holders of locks: [`crate::transport::admin::messages::LockList`] in Protobuf. A client sends this only if
+    /// the host's status shows that the host supports it.
     Locks {
         /// The most holders to return.
         most: u64,
@@ -174,8 +175,8 @@ pub enum Reply<'a> {
     Refused {
         /// The proposal's number.
         number: u64,
-        /// Whether the command, as sent on this connection, never enters the log. An earlier host may still have
-        /// proposed it.
+        /// Whether it is certain that this host's copy of the command never enters the log. An earlier host may still
+        /// have proposed the same command.
         is_unsent: bool,
         /// The reason, and what to do.
         reason: &'a str,
@@ -193,9 +194,9 @@ pub enum Reply<'a> {
     Failed {
         /// The call's number.
         call: u64,
-        /// For programs.
+        /// The kind of failure.
         problem: Problem,
-        /// For people: the reason, and what to do.
+        /// The reason, and what to do.
         reason: &'a str,
     },
     /// The last index that the host's application has applied. After a [`ClientRequest::Follow`], the host sends it
@@ -543,7 +544,7 @@ mod tests {
         prop::sample::select(vec![Application, Coordination, Object, Note])
     }
 
-    /// What a message borrows from.
+    /// The data that a generated message borrows.
     type Lent = (Vec<u8>, String, Vec<u64>);
 
     fn lent() -> impl Strategy<Value = Lent> {
