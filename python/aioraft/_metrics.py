@@ -184,7 +184,7 @@ class GroupMetrics:
     kind: str
     """The kind."""
     known: int = 0
-    """Groups that this node has a copy of."""
+    """Groups that this node knows, also those without a copy here."""
     led: int = 0
     """Groups that this node leads. The sum over all nodes is lower than `known` while groups have no leader."""
 

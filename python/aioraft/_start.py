@@ -9,6 +9,7 @@ finds the existing cluster, and joins it as a new node. So all pods in Kubernete
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import concurrent.futures
 import dataclasses
 import errno
@@ -83,19 +84,21 @@ async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
     refused: OSError | None = None
     for family, kind, protocol, _, address in found:
         _check_reach(what, str(address[0]), insecure=insecure)
-        bound = socket.socket(family, kind, protocol)
         try:
-            if os.name == "posix":  # elsewhere this option would let two programs share the port
-                bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if family == socket.AF_INET6 and host != "::":
-                bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            bound.bind(address)
-            bound.setblocking(False)
+            with contextlib.ExitStack() as on_error:
+                bound = on_error.enter_context(socket.socket(family, kind, protocol))
+                if os.name == "posix":  # elsewhere this option would let two programs share the port
+                    bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                if family == socket.AF_INET6 and host != "::":
+                    bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+                bound.bind(address)
+                bound.setblocking(False)
+                on_error.pop_all()
+                return bound
         except OSError as error:
-            bound.close()
             refused = error
-        else:
-            return bound
+            if error.errno == errno.EADDRINUSE:  # peers that dial the name could reach the other process
+                break
     if refused is not None and refused.errno == errno.EADDRINUSE:
         holders = await asyncio.to_thread(listeners, port)
         raise ConfigError(

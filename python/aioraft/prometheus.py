@@ -318,7 +318,7 @@ _FAMILIES: Final[list[_Figures | _Durations]] = [
     _counter("aioraft_locks_lost", "Locks lost while the body under them ran.", lambda metrics: metrics.locks.lost),
     _gauges(
         "aioraft_groups",
-        "Groups that this node has a copy of.",
+        "Groups that this node knows, also those without a copy here.",
         "kind",
         lambda _, metrics: [(groups.kind, groups.known) for groups in metrics.groups],
     ),

@@ -21,7 +21,7 @@ use crate::transport::tls::secure::TlsHandshakeError;
 use crate::transport::{admin, client};
 
 /// Pause after a failed accept. If no file descriptor is left, the next attempt would fail immediately too.
-const REST: Duration = Duration::from_millis(50);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 struct PendingHandshake {
     source: IpAddr,
@@ -39,7 +39,8 @@ fn make_room(pending: &mut Vec<PendingHandshake>, source: IpAddr, options: &Netw
     let crowded_source = if of(source) > options.handshakes_per_address_max {
         Some(source)
     } else if pending.len() > options.handshakes_max {
-        pending.iter().map(|other| other.source).max_by_key(|source| of(*source))
+        // Of equal ones, `max_by_key` returns the last, which must be the oldest.
+        pending.iter().rev().map(|other| other.source).max_by_key(|source| of(*source))
     } else {
         None
     };
@@ -70,7 +71,7 @@ pub(super) async fn run(peers: Rc<Peers>, listener: TcpListener) {
                 if peers.may_log(("accept", error.kind())) {
                     tracing::warn!(node = peers.me, %error, "cannot accept a connection, still trying");
                 }
-                sleep(REST).await;
+                sleep(ACCEPT_PAUSE).await;
             }
         }
     }
@@ -147,6 +148,15 @@ async fn answer(peers: Rc<Peers>, handshakes: PendingHandshakes, socket: TcpStre
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn among_as_many_addresses_as_handshakes_the_oldest_is_dropped() {
+        let options = NetworkOptions { handshakes_max: 3, ..NetworkOptions::default() };
+        let source = |last| IpAddr::from([10, 0, 0, last]);
+        let handshake = |last| PendingHandshake { source: source(last), task: tokio::spawn(async {}).abort_handle() };
+        let mut pending = (1..=4).map(handshake).collect();
+        assert_eq!(make_room(&mut pending, source(4), &options), Some(source(1)));
+    }
 
     #[test]
     fn a_host_counts_once_whatever_address_of_its_network_it_takes() {

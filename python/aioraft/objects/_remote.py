@@ -33,8 +33,6 @@ from ._replicated import check_object_name, check_objects, check_target, schema_
 from ._values import decoder, encoder
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from .._config import Config
     from .._core import Core
     from ._replicated import Replicated, Signature

@@ -139,11 +139,11 @@ pub(super) fn read_group(place: &Path, group: GroupId, records: &[Record]) -> Re
             [RECORD, key @ ..] => {
                 state.records.insert(key.to_vec(), payload.to_vec());
             }
-            _ => return Err(damaged("unknown record")),
+            _ => return Err(StorageError::damaged(place, format!("group {group} has a record of an unknown kind"))),
         }
     }
     if !bounds {
-        return Err(damaged("missing record of its bounds"));
+        return Err(StorageError::damaged(place, format!("the record of the bounds of group {group} is missing")));
     }
     // If the index is unknown, any entry may be a configuration change.
     state.last_change = last_change.unwrap_or(state.last_index);

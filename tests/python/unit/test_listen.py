@@ -41,6 +41,25 @@ async def test_a_taken_port_is_a_config_error() -> None:
     assert isinstance(caught.value.__cause__, OSError)
 
 
+def resolve_to(monkeypatch: pytest.MonkeyPatch, port: int, *addresses: tuple[int, str]) -> None:
+    found = [(family, socket.SOCK_STREAM, 0, "", (host, port)) for family, host in addresses]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_: found)
+
+
+async def test_an_address_of_a_family_that_the_kernel_lacks_is_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
+    resolve_to(monkeypatch, 0, (255, "::1"), (socket.AF_INET, "127.0.0.1"))
+    with await bind("localhost:0", insecure=False) as bound:
+        assert bound.getsockname()[0] == "127.0.0.1"
+
+
+async def test_a_name_is_taken_if_its_first_address_is(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        resolve_to(monkeypatch, port, (socket.AF_INET, "127.0.0.1"), (socket.AF_INET, "127.0.0.2"))
+        with pytest.raises(aioraft.ConfigError, match="listens there"):
+            await bind(f"localhost:{port}", insecure=False)
+
+
 async def test_a_name_that_does_not_resolve() -> None:
     with pytest.raises(aioraft.ConfigError, match=r"no-such-host\.invalid:7400': the name cannot be resolved"):
         await bind("no-such-host.invalid:7400", insecure=False)
