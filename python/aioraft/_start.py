@@ -9,8 +9,8 @@ finds the existing cluster, and joins it as a new node. So all pods in Kubernete
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import concurrent.futures
+import contextlib
 import dataclasses
 import errno
 import functools
