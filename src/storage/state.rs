@@ -9,7 +9,7 @@ use super::{GroupState, GroupWrite, StorageError, TermRun};
 /// The effects of a write on the earlier entries, and which parts of [`GroupState`] it has changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogChange {
-    /// All earlier entries are removed, because a snapshot that the log does not contain has replaced it.
+    /// All earlier entries are removed, because the log does not contain the last entry of the new snapshot.
     pub reset: bool,
     /// Entries below this index are removed.
     pub compact_below: Option<u64>,
@@ -42,7 +42,7 @@ impl GroupState {
         Ok(change)
     }
 
-    /// The term of an entry in the log, or of the last one before it.
+    /// The term of an entry in the log, or of the entry just before the log's first one.
     pub fn term(&self, index: u64) -> Option<u64> {
         if index == self.truncated.0 {
             return Some(self.truncated.1);
@@ -54,7 +54,8 @@ impl GroupState {
         self.terms.get(run.checked_sub(1)?).map(|run| run.term)
     }
 
-    /// Removes the runs of entries up to `truncated`: a stored record of the runs can be older than that of the bounds.
+    /// Removes the entries up to `truncated` from `terms`. A loaded state needs this too, because the stored `terms`
+    /// can be older than the stored `truncated`.
     pub(super) fn trim_terms(&mut self) {
         let first = self.truncated.0.saturating_add(1);
         if self.last_index < first {

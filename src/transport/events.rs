@@ -15,7 +15,7 @@ use crate::storage::snapshot::SnapshotFile;
 use crate::transport::admin::messages::AdminRequest;
 use crate::transport::client::messages::Requests;
 
-/// An event. If it names a peer as the sender, the gate has admitted the connection as that peer's.
+/// An event. If it names a peer as the sender, the [`Gate`](super::Gate) has accepted that peer's handshake.
 #[derive(Debug)]
 pub enum NetworkEvent {
     /// `peer` is connected, and was not before.
@@ -27,7 +27,7 @@ pub enum NetworkEvent {
         /// The connection's number, unique in this process.
         connection: u64,
     },
-    /// From now on, another connection carries what is sent to `peer`, to the same start of the peer. Frames on the old
+    /// From now on, another connection carries what is sent to `peer`. The peer has not restarted. Frames on the old
     /// connection may arrive after frames on the new one.
     Routed {
         /// The peer.
@@ -107,7 +107,7 @@ pub enum NetworkEvent {
     /// A snapshot was received: its file is complete, checked and durable. Reported again if the connection broke
     /// before its sender knew that.
     SnapshotReceived {
-        /// The sender. The message is `from` it, `to` this node.
+        /// The sender. The network has checked that the message is from this sender, and to this node.
         from: NodeId,
         /// The group whose state it holds.
         group: GroupId,
@@ -134,7 +134,7 @@ pub enum NetworkEvent {
         /// The request, with its timeout.
         request: AdminRequest,
     },
-    /// A tool with pending requests has disconnected: no answer is needed any more.
+    /// A tool that had sent requests has disconnected: no answer is needed any more.
     ToolLeft {
         /// The connection's number.
         connection: u64,
@@ -153,9 +153,9 @@ pub enum NetworkEvent {
     },
     /// A connection was refused. Like the log line, this is reported at most once in ten seconds for the same reason.
     Refused {
-        /// The other node. If it dialled, the id that it claims.
+        /// The other node. If that node dialled, this is only the id that it claims.
         peer: NodeId,
-        /// Whether this node refused the other one; otherwise it was refused.
+        /// `true` if this node refused the other one, `false` if the other one refused this node.
         by_us: bool,
         /// Whether this node dialled.
         dialled: bool,

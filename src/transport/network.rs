@@ -38,9 +38,9 @@ use crate::transport::client::socket::{self, ClientSocket};
 ///
 /// The methods that change something are for **membership**: [`set_peer`](Self::set_peer),
 /// [`learn_address`](Self::learn_address), [`remove_peer`](Self::remove_peer); for **sending**, in the driver's round:
-/// [`send`](Self::send) encodes into a buffer for each peer, then one [`flush`](Self::flush) writes all buffers; and for
-/// **closing**: [`part`](Self::part), [`shutdown`](Self::shutdown), then [`join`](Self::join). Received data is in
-/// [`Events`].
+/// [`send`](Self::send) encodes into a buffer for each peer, then one [`flush`](Self::flush) writes all buffers; and
+/// for **closing**: [`disconnect`](Self::disconnect), [`shutdown`](Self::shutdown), then [`join`](Self::join). Received
+/// data is in [`Events`].
 pub struct Network {
     peers: Rc<Peers>,
     address: SocketAddr,
@@ -130,8 +130,8 @@ impl Network {
         self.peers.connected(peer)
     }
 
-    /// Whether peers probably cannot dial this node: it is connected to some, but has long waited for the first one to
-    /// dial it.
+    /// Whether peers probably cannot dial this node: it has long been connected to some peers, but no peer has ever
+    /// dialled it.
     pub fn is_out_of_reach(&self) -> bool {
         self.peers.is_out_of_reach() && !self.peers.all_connected().is_empty()
     }
@@ -166,8 +166,8 @@ impl Network {
         &self.peers.limits
     }
 
-    /// Adds what `put` appends to this round's batch for `to`. Returns `false` if `to` is not connected or that is too
-    /// large for a frame: after a Raft message, the caller then reports `to` to raft-rs as unreachable.
+    /// Adds what `put` appends to this round's batch for `to`. Returns `false` if `to` is not connected or the item is
+    /// too large for a frame. If the item was a Raft message, the caller then reports `to` to raft-rs as unreachable.
     pub fn send(&mut self, to: NodeId, put: impl FnOnce(&mut FrameBatch) -> Result<(), WireError>) -> bool {
         let is_put = self.peers.put(to, put);
         if is_put && !self.touched.contains(&to) {

@@ -66,9 +66,10 @@ pub struct NetworkOptions {
     pub client_frame_bytes_max: usize,
     /// Pending requests of one client. Further ones are not read meanwhile.
     pub client_in_flight_max: usize,
-    /// A client with more unsent bytes than this at the end of a round is disconnected.
+    /// A client is disconnected if more bytes than this from earlier rounds are still unsent at the end of a round.
     pub client_backlog_bytes_max: usize,
-    /// A client is disconnected if nothing arrives from it for this long. It sends something every few seconds.
+    /// A client is disconnected if nothing arrives from it for this long. A running client sends something every few
+    /// seconds.
     pub client_silence_timeout: Duration,
     /// Reads the machine's clocks.
     pub now: fn() -> Now,

@@ -36,10 +36,10 @@ pub(super) struct PieceReader {
 }
 
 impl PieceReader {
-    /// The next piece, or `None` at the end of the file, which may be incomplete.
+    /// The next piece, or `None` at the end of the file, even if the file is incomplete.
     pub fn next(&mut self, blob: &dyn Blob) -> Result<Option<Piece>, ReadError> {
         if self.buffer.is_empty() {
-            // Groups have thousands of short files.
+            // The buffer is no larger than the file, because groups can have thousands of short files.
             let bytes = blob.len().map_err(ReadError::Io)?.max(1);
             self.buffer.resize(usize::try_from(bytes).map_or(READ_BYTES, |bytes| bytes.min(READ_BYTES)), 0);
         }

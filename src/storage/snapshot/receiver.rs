@@ -12,8 +12,8 @@ use super::whole::{is_head_of, WholeFile};
 use super::{SnapshotFile, SnapshotName, SnapshotReceiver};
 use crate::storage::StorageError;
 
-/// The incomplete file. Only checked pieces are written to it. If this is dropped before it has finished, the file
-/// stays for the next attempt, which checks the pieces again.
+/// Writes a received snapshot to its file, but only pieces that were checked. If the receiver is dropped before it has
+/// finished, the file stays for the next attempt, which checks the pieces again.
 pub(super) struct Receiver {
     part: PartFile,
     name: SnapshotName,
@@ -47,7 +47,7 @@ impl Receiver {
                 let writer = BufferedWriter::new(blob.clone(), &path, at);
                 return Ok(receiver(part, parser, Some(writer), blob));
             }
-            // What cannot be used takes no space from the whole file.
+            // Frees the space of the unusable part before the free space is checked.
             blob.truncate(0).map_err(|error| StorageError::snapshot(&path, "shorten", error))?;
         }
         part.check_space(name, 0)?;

@@ -33,7 +33,7 @@ pub(super) struct PinnedFiles {
     pub writing: BTreeSet<String>,
     /// Snapshots that were finished since the start, and not yet passed to [`SnapshotStore::retain`].
     pub finished: BTreeSet<SnapshotName>,
-    /// Other files in the directory about which a warning was logged.
+    /// Files in the directory that are not snapshots, and about which a warning was logged.
     reported: BTreeSet<OsString>,
 }
 
@@ -68,7 +68,7 @@ impl SnapshotStore for Store {
     fn retain(&self, names: &[SnapshotName]) -> Result<(), StorageError> {
         // While this is locked, no file is begun or finished.
         let mut pinned = self.0.pinned.lock();
-        // There can be thousands, one for each group. Names sort by group and index.
+        // There can be thousands of names, one for each group. Names sort by group and index.
         let names = names.iter().copied().collect::<BTreeSet<_>>();
         let highest = names.iter().map(|name| (name.group, name.index)).collect::<BTreeMap<GroupId, u64>>();
         let is_ahead = |name: &SnapshotName| highest.get(&name.group).is_none_or(|highest| name.index > *highest);
@@ -104,7 +104,8 @@ impl SnapshotStore for Store {
 }
 
 impl Store {
-    /// The newest complete snapshot of a directory with only one group, for the echo driver: it has no log that names one.
+    /// The newest complete snapshot of a directory with only one group, for the echo driver, which has no log to name
+    /// its snapshot.
     #[cfg(feature = "echo")]
     pub fn newest(&self) -> Option<SnapshotName> {
         let files = self.files(&mut self.0.pinned.lock()).ok()?;

@@ -21,7 +21,7 @@ pub enum FileState {
     Writing,
 }
 
-/// A snapshot file. If its name is that of a complete one, its content was checked.
+/// A snapshot file. Its content was checked if its state is [`FileState::Whole`].
 #[derive(Debug)]
 pub struct FileView {
     /// The file's name.
@@ -49,7 +49,7 @@ pub struct Viewed {
     pub files: Vec<FileView>,
     /// The snapshots that the log names, with their heads, if they can be read.
     pub named: Vec<(SnapshotName, Head)>,
-    /// Why a node could not start from them.
+    /// The damage in the snapshots that the log names.
     pub damage: Vec<StorageError>,
 }
 

@@ -11,7 +11,7 @@ use super::whole::WholeFile;
 use super::{Head, SnapshotFile, SnapshotWriter};
 use crate::storage::StorageError;
 
-/// The incomplete file.
+/// Writes one snapshot file. If the writer is dropped before it has finished, the file is removed.
 pub(super) struct Writer {
     part: PartFile,
     head: Head,

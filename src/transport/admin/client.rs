@@ -32,7 +32,7 @@ const GRACE: Duration = Duration::from_secs(1);
 const HANDSHAKE: Duration = Duration::from_secs(5);
 
 /// How often a waiting call checks whether it was cancelled.
-const LOOK: Duration = Duration::from_millis(50);
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The interval of TCP keepalive probes.
 const PROBE: Duration = Duration::from_secs(5);
@@ -54,7 +54,7 @@ pub enum CallError {
     Problem(Problem),
 }
 
-/// The error for an answer that is not one to the request.
+/// The error for an answer that does not match the request.
 pub(super) fn mixed_up() -> CallError {
     let reason = "the node answered another question: it does not follow the protocol";
     CallError::Problem(Problem::new(ProblemKind::Refused, reason))
@@ -181,7 +181,7 @@ impl ToolConnection<'_> {
         }
     }
 
-    /// Sends a request, and returns its number. The node reads only a few requests before it has answered the first.
+    /// Sends a request, and returns its number. The node stops reading while a few requests are unanswered.
     pub fn send(&mut self, ask: AdminAsk, timeout: Duration) -> Result<u64, CallError> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
         self.asked += 1;
@@ -226,7 +226,7 @@ impl ToolConnection<'_> {
         Ok((response.number, answer))
     }
 
-    /// Reads and writes fail after the timeout of the node, which can still report it.
+    /// Sets the deadline of reads and writes: the request's timeout plus [`GRACE`].
     fn wait_for(&mut self, timeout: Duration) {
         let now = Instant::now();
         self.line.until.set(now.checked_add(timeout.saturating_add(GRACE)).unwrap_or(now));
@@ -241,7 +241,7 @@ fn connect(address: &str, until: Instant) -> io::Result<TcpStream> {
     connect_to_any(&address.to_socket_addrs()?.collect::<Vec<_>>(), until)
 }
 
-/// Connects to the first of `endpoints` that answers. One that does not leaves as much time to each of the others.
+/// Connects to the first of `endpoints` that answers. Each attempt gets an equal share of the time that is left.
 fn connect_to_any(endpoints: &[SocketAddr], until: Instant) -> io::Result<TcpStream> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for (endpoint, untried) in endpoints.iter().zip((1..=endpoints.len() as u32).rev()) {
@@ -323,7 +323,7 @@ impl Line<'_> {
             if self.is_given_up.load(Ordering::Relaxed) {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the call was given up"));
             }
-            let slice = left(self.until.get())?.min(LOOK);
+            let slice = left(self.until.get())?.min(CANCEL_CHECK_INTERVAL);
             self.stream.set_read_timeout(Some(slice))?;
             self.stream.set_write_timeout(Some(slice))?;
             match attempt(&mut self.stream) {

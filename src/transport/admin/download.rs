@@ -30,9 +30,9 @@ pub enum DownloadError {
 /// What to download.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// All groups. Each contains everything that was committed before the request.
+    /// All groups. Each snapshot contains everything that was committed before the request.
     All,
-    /// All groups, as the nodes have them. Those that no node has are left out.
+    /// All groups, in the possibly stale state that a node has. Groups that no node can send are left out.
     Stale,
     /// Only the first group.
     FirstGroup,
@@ -69,7 +69,7 @@ impl ToolCall {
         let mut backup = BackupWriter::begin(file)?;
         let first = self.save(&mut session, &mut backup, &GroupFile { name, piece: Vec::new() }, AdminAsk::Piece)?;
         let meta = Meta::decode(&first.head().meta);
-        // Only a newer build's state cannot be read, because the file's checksums are right.
+        // The file's checksums are right, so a state that cannot be decoded is from a newer build.
         let refused = |error| CallError::Problem(Problem::new(ProblemKind::Unsupported, format!("{error}")));
         let table = meta.map_err(refused)?.groups;
         if let Scope::Group(kind, name) = &scope {
@@ -86,7 +86,7 @@ impl ToolCall {
         Ok(Downloaded { index: name.index, written: backup.finish(missing)?, groups, groups_without_copy })
     }
 
-    /// Writes a snapshot's file, and requests what is missing of it.
+    /// Adds a snapshot's file to the backup. `piece` is its beginning, and `more` makes the request for an offset.
     pub(super) fn save(
         &self,
         session: &mut ToolConnection<'_>,

@@ -1,5 +1,5 @@
-//! The part of a backup that concerns groups: their snapshots are requested from the node that has sent the first group's,
-//! and then from the other members, if that node has no copy of a group.
+//! Downloads the groups of a backup. The tool first asks the node that has sent the first group's snapshot. It then
+//! asks the other members for the groups that this node could not send.
 //!
 //! There can be thousands of groups, and most are small. So several requests are in flight, each answer has the beginning
 //! of the file, and each file is written before the next answer is read.
@@ -14,7 +14,7 @@ use crate::transport::admin::client::{mixed_up, CallError, ToolCall, ToolConnect
 use crate::transport::admin::download::{DownloadError, Scope};
 use crate::transport::admin::messages::{AdminAsk, Answer, GroupBackup, GroupPiece, Problem, ProblemKind};
 
-/// A node reads as many requests of a tool at once.
+/// The most pending requests. A node reads no more at once (`NetworkOptions::admin_in_flight_max`).
 const IN_FLIGHT: usize = 8;
 
 /// The groups that are being downloaded.
@@ -31,7 +31,7 @@ pub(super) struct GroupDownloads<'a> {
 }
 
 impl<'a> GroupDownloads<'a> {
-    /// Downloads groups of this table, which is that of the first group's snapshot.
+    /// Prepares to download the groups in `table`, which comes from the first group's snapshot.
     pub fn new(call: &'a ToolCall, table: &'a GroupTable, scope: Scope) -> Self {
         let only = match &scope {
             Scope::Group(kind, name) => table.find(kind, name),
@@ -96,7 +96,7 @@ impl<'a> GroupDownloads<'a> {
         let unreached = self.unreached.as_ref().map(|error| format!("; another member did not help: {error}"));
         let (reason, unreached) = (&problem.reason, unreached.unwrap_or_default());
         let remedy = match problem.kind() {
-            // The command says by itself what helps if there is no leader.
+            // The command line adds its own advice for a missing leader.
             ProblemKind::TimedOut => "",
             _ if self.scope != Scope::All => "",
             _ => "; --stale leaves out groups that no node can save",
@@ -105,7 +105,7 @@ impl<'a> GroupDownloads<'a> {
         CallError::Problem(Problem::new(problem.kind(), reason)).into()
     }
 
-    /// Takes what this node has of the groups that are left.
+    /// Downloads those of the remaining groups that the node behind `session` can send.
     fn take_from(&mut self, session: &mut ToolConnection<'_>, backup: &mut BackupWriter) -> Result<(), DownloadError> {
         let (is_stale, timeout) = (self.scope == Scope::Stale, self.call.timeout);
         let mut waiting = self.left.keys().copied().collect::<Vec<_>>().into_iter();
@@ -127,7 +127,7 @@ impl<'a> GroupDownloads<'a> {
                 }
                 Ok(Answer::GroupRemoved(())) => self.removed.push(group),
                 Ok(_) => return Err(mixed_up().into()),
-                // Each further group could take as long.
+                // Gives up, because each further group could also wait for the whole timeout.
                 Err(problem) if problem.kind() == ProblemKind::TimedOut && !is_stale => {
                     return Err(self.unsaved(group, &problem));
                 }

@@ -18,7 +18,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Whether it lets a group through.
+    /// Whether the group of this kind and name matches the filter.
     pub fn admits(&self, kind: &str, name: &str) -> bool {
         (self.kind.is_empty() || self.kind == kind) && name.contains(&self.name)
     }
@@ -84,7 +84,7 @@ pub struct GroupCopy {
     /// How many commands it has applied per second lately.
     #[prost(double, tag = "4")]
     pub commands_per_s: f64,
-    /// Its state has failed on this node, which applies no more commands to it.
+    /// Whether the group's state machine has failed on this node, which then applies no more commands to it.
     #[prost(bool, tag = "5")]
     pub has_failed: bool,
 }
@@ -99,19 +99,19 @@ pub struct GroupCounts {
     /// Groups of which the node has a copy.
     #[prost(uint64, tag = "2")]
     pub copies: u64,
-    /// Groups that it leads.
+    /// Groups that the node leads.
     #[prost(uint64, tag = "3")]
     pub led: u64,
-    /// Groups of which it has a copy, and knows no leader.
+    /// Groups of which the node has a copy, but knows no leader.
     #[prost(uint64, tag = "4")]
     pub leaderless: u64,
-    /// Groups whose state has failed on it.
+    /// Groups whose state machine has failed on the node.
     #[prost(uint64, tag = "5")]
     pub failed: u64,
 }
 
-/// A request for one group instead of the first one. Nodes that do not know groups do not know this request either. With
-/// another field in the requests for the first group, they would change that one.
+/// A request for one group instead of the first one. It is a kind of request of its own, so that builds without groups
+/// refuse it. They would ignore a new field in an existing request, and change the first group.
 #[derive(Clone, PartialEq, Message)]
 pub struct InGroup {
     /// The group's kind.
@@ -143,7 +143,7 @@ pub enum GroupAsk {
 }
 
 impl GroupList {
-    /// A list with as many of `groups` as fit into an answer. The others are not put together.
+    /// A list with as many of `groups` as fit into an answer. The rest of the iterator is not consumed.
     pub fn new(groups: impl Iterator<Item = ListedGroup>) -> Self {
         let mut seen = 0;
         let groups = fitting(groups.inspect(|_| seen += 1));
@@ -168,7 +168,7 @@ impl ToolCall {
                     found.extend(groups);
                     return Ok(found);
                 }
-                // Otherwise the list would never end.
+                // Each part must advance, or this loop would never end.
                 Answer::Groups(GroupList { groups, .. }) if groups.last().is_some_and(|last| last.id > after) => {
                     found.extend(groups);
                 }

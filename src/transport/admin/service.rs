@@ -55,7 +55,7 @@ struct Tool {
     news: Notify,
     /// Notified when an answer was written.
     room: Notify,
-    /// When it last sent a request, or an answer was written.
+    /// When the tool last sent a request, or an answer was written.
     active: Cell<Instant>,
     closing: Cell<bool>,
 }
@@ -83,7 +83,7 @@ impl From<WireError> for ToolEnd {
     }
 }
 
-/// Handles a connection whose handshake says that it is an operator's tool's.
+/// Handles a connection whose handshake identifies an operator's tool, or a node that asks to join.
 pub(in crate::transport) fn admit(
     peers: &Rc<Peers>,
     handshake: Handshake,

@@ -6,8 +6,8 @@ use crate::engine::Applied;
 use crate::transport::client::messages::put;
 use crate::transport::wire::{put_each, put_string, Fields};
 
-/// Applied commands in log order, and the index up to which they are complete. If the log no longer contains the first
-/// ones: the index after which commands can still be read.
+/// Applied commands in log order, and the index up to which the list is complete. `Err` means that the first commands
+/// are compacted, and has the index after which commands can still be read.
 pub type Range = Result<(Vec<Applied>, u64), u64>;
 
 const COMPACTED: u8 = 0;
@@ -64,7 +64,7 @@ pub fn encode_claims(answer: &ClaimAnswer) -> Vec<u8> {
         ClaimAnswer::Done => buffer.push(DONE),
         ClaimAnswer::Holds(token) => put(&mut buffer, HOLDS, &[*token]),
         ClaimAnswer::Waits => buffer.push(WAITS),
-        // Never sent in this form: the host reports a new session with `Reply::Open`.
+        // Never sent in this form: the node reports a new session with `Reply::Open`.
         ClaimAnswer::Session(_) => buffer.push(DONE),
         ClaimAnswer::Group(group) => put(&mut buffer, GROUP, &[*group]),
         ClaimAnswer::Lapsed => buffer.push(LAPSED),

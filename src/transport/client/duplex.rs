@@ -19,10 +19,10 @@ use crate::transport::wire::{begin, end, FrameKind, Header, WireError};
 /// After a frame has reached this size, another one is started, so that the receiver can already handle the first.
 pub const FRAME_BYTES_SOFT_MAX: usize = 256 << 10;
 
-/// The initial room for a read.
+/// The free space in the buffer for the first read.
 const ROOM_BYTES_MIN: usize = 8 << 10;
 
-/// The most room for a read. The room doubles when a read fills it.
+/// The most free space for a read. The space doubles when a read fills it.
 const ROOM_BYTES_MAX: usize = 256 << 10;
 
 /// A stream that carries a connection.
@@ -43,7 +43,7 @@ pub struct Duplex {
     /// What the stream has not taken yet.
     backlog: Backlog,
     read: ReadBuffer,
-    /// The room for the next read.
+    /// The free space for the next read.
     room: usize,
 }
 

@@ -44,7 +44,7 @@ struct ServedClient {
     source: Option<IpAddr>,
     /// The client's address or process, for logs and operators.
     address: String,
-    /// Whether its certificate allows it to change anything.
+    /// Whether the client's certificate allows it to change anything.
     may_write: bool,
     duplex: RefCell<Duplex>,
     /// Notified when the stream has not taken all answers of a round.
@@ -55,7 +55,7 @@ struct ServedClient {
     answered: Notify,
     /// When data last arrived.
     received_at: Cell<Instant>,
-    /// Whether the node is reading from it. Only then does its silence count.
+    /// Whether the node is reading from the client. Only then does the client's silence count.
     is_reading: Cell<bool>,
     /// Why the connection must end, once that is decided.
     end_reason: RefCell<Option<ClientEnd>>,
@@ -85,7 +85,7 @@ impl From<WireError> for ClientEnd {
     }
 }
 
-/// Handles a connection whose handshake says that it is a client's.
+/// Handles a connection whose handshake identifies a client.
 pub(in crate::transport) fn admit(
     peers: &Rc<Peers>,
     handshake: Handshake,
@@ -354,8 +354,8 @@ impl ServedClient {
         loop {
             self.has_backlog.notified().await;
             loop {
-                // `flush` writes to the stream too, which wakes only the last one that has found it full. So this must
-                // look again after each `flush`.
+                // A full stream keeps only the last waker, and `flush` replaces it with one that does nothing. So this
+                // task must poll again after each `flush`.
                 tokio::select! {
                     biased;
                     written = poll_fn(|context| self.duplex.borrow_mut().poll_write(context)) => match written {

@@ -110,7 +110,7 @@ impl ClientSocket {
     }
 }
 
-/// Connects without waiting: a process that hangs accepts no connections, and a full queue would block this one too.
+/// Connects without waiting: a process that hangs accepts no connections, and its full queue would block the caller.
 fn try_connect(path: &Path) -> io::Result<()> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;

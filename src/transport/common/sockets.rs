@@ -11,14 +11,14 @@ use crate::inherited;
 /// This many unanswered probes end a connection.
 const PROBES: u32 = 3;
 
-/// Sets the socket options of a connection whose other side reads at once.
+/// Sets the socket options of a connection whose other side reads without delay.
 pub(in crate::transport) fn configure(stream: &TcpStream, silence_timeout: Duration) -> io::Result<()> {
     configure_for_files(stream, silence_timeout)?;
     limit_unacknowledged(&SockRef::from(stream), silence_timeout)
 }
 
-/// Sets the socket options of a connection whose other side writes what it reads to a disk. While a slow disk keeps it
-/// from reading, the system would count what was sent as unacknowledged, and end the connection.
+/// Sets the socket options of a connection whose other side writes what it reads to a disk. Unacknowledged data has no
+/// time limit here: a slow disk can keep the other side from reading, which must not end the connection.
 pub(in crate::transport) fn configure_for_files(stream: &TcpStream, silence_timeout: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
     inherited::mark(stream);
@@ -36,7 +36,7 @@ fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()>
     socket.set_tcp_user_timeout(Some(limit))
 }
 
-/// The same on macOS, in whole seconds.
+/// Ends a connection if sent data is not acknowledged for `limit`, which macOS takes in whole seconds.
 #[cfg(target_vendor = "apple")]
 fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()> {
     use std::os::fd::AsRawFd;
@@ -64,7 +64,8 @@ pub(crate) fn fail_without_signal(_: &std::net::TcpListener) -> io::Result<()> {
     Ok(())
 }
 
-/// The same on macOS, where accepted sockets inherit the option from their listener.
+/// Makes writes to closed connections fail without SIGPIPE. On macOS, accepted sockets inherit the option from their
+/// listener.
 #[cfg(target_vendor = "apple")]
 pub(crate) fn fail_without_signal(listener: &std::net::TcpListener) -> io::Result<()> {
     SockRef::from(listener).set_nosigpipe(true)

@@ -1,4 +1,4 @@
-//! The tokio tasks of a node's network, which end with it at the latest.
+//! The tokio tasks of a node's network. None of them outlives the network.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;

@@ -31,7 +31,7 @@ pub enum Role {
     Admin = 3,
     /// A node of the cluster that sends or receives one snapshot, on a connection of its own.
     Snapshot = 4,
-    /// A new node that requests a place in the cluster, and may do nothing else. It has no id yet, so `from` is 0.
+    /// A new node that asks to join the cluster, and may do nothing else. It has no id yet, so `from` is 0.
     Join = 5,
 }
 
@@ -59,7 +59,7 @@ pub struct DurableState {
 pub struct Hello {
     /// The cluster's name.
     pub cluster: String,
-    /// The random number of the cluster, drawn when it was formed; 0 before.
+    /// A random number that identifies the cluster, drawn when it was formed; 0 until then.
     pub lineage: u128,
     /// Counts removals of members, and recoveries of the cluster (rule M3).
     pub incarnation: u64,
@@ -67,7 +67,7 @@ pub struct Hello {
     pub from: NodeId,
     /// The node that the sender wants to reach.
     pub to: NodeId,
-    /// The random number of the sender's data directory (rule M1).
+    /// A random number that identifies the sender's data directory (rule M1).
     pub identity: u128,
     /// The number of the sender's start (rule S2).
     pub boot: u64,
@@ -81,17 +81,17 @@ pub struct Hello {
     pub advertise: String,
     /// The engine's data about forming the cluster.
     pub formation: Vec<u8>,
-    /// What its disk contained when it started (rule S2).
+    /// What the sender's disk contained when it started (rule S2).
     pub held: DurableState,
     /// The sender sends at least one frame in each interval of this length ([`super::peer::idle`]). Older builds have
     /// 0, and send no keepalive frames.
     pub speaks_every_ms: u32,
-    /// The longest command that it accepts as the leader; 0 if unknown.
+    /// The longest command that the sender accepts as the leader; 0 if unknown.
     pub max_entry_bytes: u64,
-    /// Whether its clients can use other groups than the first one.
+    /// Whether the sender's clients can use other groups than the first one.
     pub serves_groups: bool,
-    /// The last batch that the sender's log had at this start, and at earlier ones, the latest first (rule S2). Empty in
-    /// older builds.
+    /// The number of the last write batch in the sender's log at this start, and at earlier starts, the latest first
+    /// (rule S2). Empty in older builds.
     pub found_batches: Vec<u64>,
 }
 
@@ -208,8 +208,8 @@ pub trait Gate {
     /// The reason, which is sent to the other side.
     fn admit(&self, hello: &Hello) -> Result<(), Refusal>;
 
-    /// Whether an operator's tool or a client may use this node; it runs on this machine if `is_local`. Called instead
-    /// of [`Gate::admit`]: a tool has no identity, and nothing about it is stored.
+    /// Whether an operator's tool or a client may use this node. `is_local` says whether it runs on this machine.
+    /// Called instead of [`Gate::admit`]: a tool has no identity, and nothing about it is stored.
     ///
     /// # Errors
     /// The reason, which is sent to the tool.
@@ -220,8 +220,8 @@ pub trait Gate {
         false
     }
 
-    /// Completes when this node has durably stored the admitted start of the other side. Only then does the network
-    /// answer.
+    /// Completes when this node has durably recorded the other side's start (rule S2). Only then does the handshake
+    /// continue.
     fn remembered<'a>(&'a self, _hello: &'a Hello) -> Pin<Box<dyn Future<Output = ()> + 'a>> {
         Box::pin(std::future::ready(()))
     }
@@ -324,7 +324,7 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
             advertise: fields.text()?.to_owned(),
             formation: fields.string()?.to_vec(),
             held: DurableState { term: fields.u64()?, vote: fields.u64()?, last_index: fields.u64()? },
-            // Frames of older builds end here, or after the next field.
+            // Frames of older builds can end before any of the following fields.
             earlier: if fields.rest.is_empty() { Vec::new() } else { fields.words()? },
             speaks_every_ms: if fields.rest.is_empty() { 0 } else { fields.u32()? },
             max_entry_bytes: if fields.rest.is_empty() { 0 } else { fields.u64()? },

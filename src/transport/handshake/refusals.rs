@@ -15,8 +15,8 @@ use crate::transport::peer::peers::Peers;
 /// How many different messages about unauthenticated connections are logged in an interval.
 const UNAUTHENTICATED_MESSAGES_MAX: usize = 64;
 
-/// Whether a refusal is normal while members change, because one side learns of the change before the other. If it
-/// persists, it is a warning.
+/// Whether a refusal is normal while members change, because one side learns of the change before the other. A refusal
+/// that persists is logged as a warning.
 fn is_transient(code: RefusalCode, occurrence: Occurrence) -> bool {
     matches!(code, RefusalCode::NotAMember | RefusalCode::WrongNode) && occurrence == Occurrence::First
 }
@@ -73,7 +73,7 @@ impl Peers {
         }
     }
 
-    /// Logs why a client was refused. It comes from `source`, or from this machine.
+    /// Logs why a client was refused. `source` is its address; `None` for the Unix socket.
     pub fn refused_client(&self, source: Option<IpAddr>, refusal: &Refusal) {
         let Refusal { code, reason } = refusal;
         if self.may_log_unauthenticated((source, code, reason)) {

@@ -29,8 +29,8 @@ pub struct Addresses {
 impl Addresses {
     /// Sets the address of a source. Returns `true` if no source had this address before.
     ///
-    /// New addresses are tried first. But the peer's own address stays before those that this node has dialled or got
-    /// from another peer.
+    /// New addresses are tried first. But the peer's own address ([`Source::Itself`]) stays before those that this node
+    /// has dialled or got from another peer.
     pub fn learn(&mut self, source: Source, address: &str) -> bool {
         let is_new = !self.known().any(|known| known == address);
         self.known.retain(|(other, _)| *other != source);

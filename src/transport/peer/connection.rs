@@ -59,7 +59,7 @@ pub(in crate::transport) struct Connection {
     open: Cell<bool>,
     has_sent_goodbye: Cell<bool>,
     closing: Notify,
-    /// These end with the connection.
+    /// The reader and writer tasks, which end with the connection.
     pub tasks: RefCell<Vec<AbortHandle>>,
 }
 
@@ -260,7 +260,7 @@ impl Reader {
 }
 
 impl Connection {
-    /// Sends a peer that breaks the protocol the reason why the connection ends.
+    /// Ends the connection of a peer that breaks the protocol, and sends it the reason.
     fn refuse(&self, error: &WireError, peers: &Peers) -> ConnectionEnd {
         if error.is_of_size() {
             peers.limits.reached(Limit::FrameBytes);

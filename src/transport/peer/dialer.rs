@@ -79,7 +79,7 @@ impl Failures {
         self.0.iter().any(|(_, error)| error.is_refusal() && !error.is_other_node())
     }
 
-    /// Whether another attempt would fail in the same way: there was a refusal with the right peer, or at every
+    /// Whether another attempt would fail in the same way: the handshake was refused with the right peer, or at every
     /// address.
     pub fn is_refusal(&self) -> bool {
         self.is_by_peer() || self.0.iter().all(|(_, error)| error.is_refusal())
@@ -146,9 +146,8 @@ async fn dial(peers: &Rc<Peers>, peer: NodeId) -> Result<(), Failures> {
     Err(Failures(vec![(address.clone(), DialError::Late { address })]))
 }
 
-/// Dials `peer` again immediately, at the endpoint where it was connected until now. If the peer's process has ended,
-/// the driver learns it soon in this way ([`crate::transport::peer::ended`]). Returns whether there is a new
-/// connection.
+/// Dials `peer` again immediately, at the endpoint where it was connected until now. This soon shows whether the peer's
+/// process has ended ([`crate::transport::peer::ended`]). Returns whether there is a new connection.
 async fn dial_again(peers: &Rc<Peers>, peer: NodeId) -> bool {
     for _ in 0..RECONNECT_ATTEMPTS {
         let Some((address, endpoint)) = peers.last_endpoint(peer) else { return false };

@@ -15,11 +15,11 @@
 
 use std::net::SocketAddr;
 
-/// A start of a peer that was admitted, and is not known to have ended.
+/// One run of a peer's process that has connected, and is not known to have ended.
 #[derive(Debug)]
 pub(in crate::transport) struct PeerStart {
     boot: u64,
-    /// The address at which this node has dialled it.
+    /// The address at which this node has dialled this start.
     pub endpoint: Option<SocketAddr>,
 }
 

@@ -49,7 +49,7 @@ impl IdleConnection {
     }
 
     /// Ends a round. Returns how long nothing has arrived, if that is too long. This counts rounds instead of reading a
-    /// clock, because a process that was suspended itself must first read what has arrived meanwhile.
+    /// clock, because this process may have been suspended, and must then first read what has arrived meanwhile.
     fn end_round(&self, round: Duration) -> Option<Duration> {
         let silent_rounds =
             if self.has_received.replace(false) { 0 } else { self.silent_rounds.get().saturating_add(1) };

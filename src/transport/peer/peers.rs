@@ -70,7 +70,7 @@ enum Reach {
 }
 
 struct Peer {
-    /// Its addresses; none if it is not dialled.
+    /// The peer's addresses; none if this node does not dial it.
     addresses: Addresses,
     dialer: Option<AbortHandle>,
     /// Makes the dialer try immediately.
@@ -162,7 +162,7 @@ impl Peers {
         }
     }
 
-    /// Adds a connection whose handshake is complete. Returns `false` if it is outdated or closed.
+    /// Adds a connection whose handshake is complete. Returns `false` if it is closed, or the peer has restarted since.
     pub fn admit(self: &Rc<Self>, handshake: Handshake, stream: MaybeTlsStream, dialled: bool) -> bool {
         let Handshake { hello, version, .. } = handshake;
         let (id, boot) = (hello.from, hello.boot);
@@ -173,7 +173,7 @@ impl Peers {
         let mut replaced = Vec::new();
         if let Some(peer) = self.peers.borrow().get(&id) {
             if peer.connections().any(|other| other.hello.boot > boot) {
-                // This is an earlier start of the peer. The gate admitted it before the later one connected.
+                // This is an earlier start of the peer. It passed the gate before the later one connected.
                 return false;
             }
             // The processes at the other end of these connections have ended.
@@ -371,7 +371,7 @@ impl Peers {
         }
     }
 
-    /// Sets the addresses of `id`. If the caller must start a new dialer, returns what makes it dial at once.
+    /// Sets the addresses of `id`. Returns the peer's `dial_now` if the caller must start a new dialer.
     pub fn set_addresses(&self, id: NodeId, addresses: Addresses) -> Option<Rc<Notify>> {
         self.change_addresses(id, |known| {
             *known = addresses;

@@ -27,7 +27,7 @@ pub const DIAL_REQUEST: &[u8] = &[15 << 3, 1];
 /// The largest body of a SnapshotBegin frame.
 pub const BEGIN_BYTES_MAX: usize = 64 << 10;
 
-/// The most memory that its message may take.
+/// The most memory that the message of a SnapshotBegin frame may take.
 const BEGIN_WEIGHT_MAX: usize = 2 << 20;
 
 /// The most bytes of a file in one frame. A link that transfers this much within

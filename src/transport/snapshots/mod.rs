@@ -1,7 +1,7 @@
 //! Transfers of snapshots, each on a connection of its own.
 //!
-//! The sender dials with [`Role::Snapshot`](super::Role::Snapshot) in its Hello. The gate checks it like any other
-//! connection, but it carries no other messages. Then these frames of [`crate::transport::snapshots::frames`] follow:
+//! The sender dials with [`Role::Snapshot`](super::Role::Snapshot) in its Hello. The gate checks this connection like
+//! any other, but it carries only the snapshot. Then these frames of [`crate::transport::snapshots::frames`] follow:
 //!
 //! | from | frame | what it means |
 //! |---|---|---|
@@ -17,7 +17,7 @@
 //! ([`DIAL_REQUEST`]). On such a *reverse* connection the receiver first sends SnapshotWait. Then the sender begins as
 //! above.
 //!
-//! The file's name contains its length, which says where it ends. After a broken connection, the next one continues
+//! The file's name contains its length, so no frame marks its end. After a broken connection, the next one continues
 //! from the offset that the receiver reports. A refusal ends the transfer, unless its reason is damage
 //! ([`RefusalCode::Malformed`]).
 //!
@@ -99,7 +99,7 @@ struct Outgoing {
     acknowledged: Rc<Cell<u64>>,
     /// Passes reverse connections to the sending task.
     reverse_streams: mpsc::Sender<VersionedStream>,
-    /// Whether that task waits for a connection.
+    /// Whether the sending task waits for a connection.
     is_connecting: Rc<Cell<bool>>,
     task: Option<AbortHandle>,
 }
@@ -129,7 +129,7 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Waits until another transfer to `to` may begin. It ends when the result is dropped.
+    /// Waits until another transfer to `to` may begin. The transfer counts until the returned permit is dropped.
     pub async fn turn(&self, to: NodeId) -> Option<OwnedSemaphorePermit> {
         let new = || Arc::new(Semaphore::new(TRANSFERS_PER_PEER));
         let turns = Arc::clone(self.turns.borrow_mut().entry(to).or_insert_with(new));
@@ -232,7 +232,7 @@ impl SnapshotTransfers {
         peers.events.push(NetworkEvent::SnapshotSent { to, group, index, outcome: Err(reason.to_owned()) }, 0);
     }
 
-    /// Passes a reverse connection of `from` to a sending task that waits for one. Returns the stream if there is none.
+    /// Passes a reverse connection of `from` to a sending task that waits for one. Returns the stream if no task waits.
     pub fn take_reverse_connection(&self, from: NodeId, stream: VersionedStream) -> Option<MaybeTlsStream> {
         let outgoing = self.outgoing.borrow();
         let waiting = outgoing.iter().find(|((to, _), current)| *to == from && current.is_connecting.get());

@@ -65,7 +65,8 @@ enum Failure {
     Renewed,
     /// Another connection would fail as well.
     Final(String),
-    /// The receiver cannot store it, for example because its disk is full. That may take a while to change.
+    /// The receiver does not need or cannot store the snapshot, for example because its disk is full. That may take a
+    /// while to change.
     NotStored(String),
 }
 
@@ -90,10 +91,10 @@ struct Sender {
     file: Arc<dyn SnapshotFile>,
     /// The highest offset that the receiver has reported.
     acknowledged: Rc<Cell<u64>>,
-    /// Whether it waits for a connection.
+    /// Whether the sender waits for a connection.
     is_connecting: Rc<Cell<bool>>,
     traffic: Rc<Traffic>,
-    /// When that offset last grew, or the receiver last sent SnapshotWait.
+    /// When `acknowledged` last grew, or the receiver last sent SnapshotWait.
     progressed: Cell<Instant>,
     /// Why the last connection broke.
     trouble: RefCell<String>,
@@ -110,7 +111,7 @@ impl Sender {
                 Ok(()) => return Ok(()),
                 Err(Failure::Final(reason)) => return Err(reason),
                 Err(Failure::NotStored(reason)) => {
-                    // The engine sends the snapshot again as soon as it knows the outcome.
+                    // Pauses first, because the engine sends the snapshot again as soon as it knows the outcome.
                     sleep(self.peers.options.redial_max).await;
                     return Err(reason);
                 }
@@ -162,7 +163,7 @@ impl Sender {
             };
             self.cannot_dial.set(true);
             if is_asked && !failures.is_by_peer() {
-                // Its reverse connection may be on its way.
+                // The receiver may still be dialling this node.
                 sleep(peers.options.handshake_timeout).await;
             }
             Err(match failures.is_refusal() {

@@ -66,7 +66,7 @@ impl Rights {
     /// sides.
     ///
     /// # Errors
-    /// They do not.
+    /// The rights do not include `role`.
     pub fn check(self, role: Role, certificate: &str) -> Result<(), Refusal> {
         let (may, what) = match role {
             Role::Peer | Role::Snapshot | Role::Join => (self.peer, "peer"),
@@ -95,7 +95,7 @@ pub fn rights_of(certificate: &CertificateDer<'_>) -> Rights {
 /// Checks that the certificate `shown` by the node at `address` is not only for clients or tools.
 ///
 /// # Errors
-/// It is, or there is none.
+/// The certificate is only for clients or tools, or the node has shown none.
 pub fn check_node(shown: Option<&CertificateDer<'_>>, address: &str) -> Result<(), Refusal> {
     shown.map(rights_of).unwrap_or_default().check(Role::Peer, &format!("the certificate of {address}"))
 }
@@ -103,7 +103,7 @@ pub fn check_node(shown: Option<&CertificateDer<'_>>, address: &str) -> Result<(
 /// When a certificate is valid, in seconds since 1970; `None` if it cannot be read.
 pub fn life_s(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
-    // Verification checks the dates first, and its errors contain them.
+    // Verifying at the earliest and the latest time reveals the dates: they are checked first, and are in the errors.
     let at = |seconds| {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::client_auth(), None, None).err()

@@ -34,7 +34,7 @@ use crate::transport::tls::certificate::{is_complete, life_s, Rights};
 /// The files are read at most once in this interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A warning starts this long before a certificate expires, or later if the certificate is valid only for weeks.
+/// Warnings start this long before a certificate expires, but not before the last 30% of its lifetime.
 const WARN_S: u64 = 30 * DAY_S;
 const DAY_S: u64 = 24 * 60 * 60;
 
@@ -195,7 +195,7 @@ pub struct Configs {
     pub server: Arc<ServerConfig>,
     /// For connections that this node dials.
     pub client: Arc<ClientConfig>,
-    /// The first certificate to expire of those that every connection needs.
+    /// Of the certificates that every connection needs, the one that expires first.
     first: Option<Expiring>,
     /// Whether `cert=` contains the whole chain from this node's certificate to one in `ca=`.
     is_complete: bool,

@@ -13,7 +13,7 @@ struct Sections {
     text: String,
     /// Their labels.
     labels: Vec<String>,
-    /// What the file contains if it has no section.
+    /// The end of the error message for a file without a section.
     otherwise: &'static str,
 }
 
@@ -91,7 +91,7 @@ impl Sections {
         self.labels.push(label.to_owned());
     }
 
-    /// What the file contains instead.
+    /// The end of an error message: what the file contains instead of the expected section.
     fn instead(&self) -> &'static str {
         let holds = |what| self.labels.iter().any(|label| label.ends_with(what));
         match self.labels.is_empty() {
@@ -107,7 +107,8 @@ impl Sections {
     }
 }
 
-/// Whether a line is commented out. If a file has lost its line breaks, its only line also has what follows a comment.
+/// Whether a line is commented out. A line with a whole section is not: in a file that has lost its line breaks, the
+/// sections follow a comment on the same line.
 fn is_comment(line: &str) -> bool {
     line.trim_start().starts_with('#') && !(line.contains("-----BEGIN ") && line.contains("-----END "))
 }

@@ -42,8 +42,8 @@ pub const PROTOCOL_VERSION: u8 = 1;
 /// The oldest protocol version that this build supports.
 pub const PROTOCOL_VERSION_MIN: u8 = 1;
 
-/// The version byte of Hello, Welcome and Refuse. New fields are only added at the end of their bodies, so that builds
-/// without a common protocol version can still read each other's refusals.
+/// The version byte of Hello, Welcome, Confirm and Refuse. New fields are only added at the end of their bodies, so
+/// that builds without a common protocol version can still read each other's refusals.
 pub const HANDSHAKE_FORMAT: u8 = 1;
 
 /// The largest body during a handshake.
@@ -58,7 +58,7 @@ const CONF_STATE_FACTOR: usize = 16;
 pub enum FrameKind {
     /// The dialer's first frame, [`super::handshake`].
     Hello = 1,
-    /// The acceptor's answer to a Hello that it admits.
+    /// The acceptor's own Hello, if it accepts the dialer.
     Welcome = 2,
     /// Why the sender closes the connection.
     Refuse = 3,
@@ -85,7 +85,7 @@ pub enum FrameKind {
     SnapshotOffset = 13,
     /// A piece of the snapshot's file.
     SnapshotData = 14,
-    /// The receiver is still writing. No body.
+    /// The receiver is busy, or opens a connection that it has dialled. No body.
     SnapshotWait = 15,
     /// The whole file is durable on the receiver. No body.
     SnapshotDone = 16,
@@ -97,7 +97,7 @@ pub enum FrameKind {
     /// Requests of a client, [`crate::transport::client::messages`]. This and the next kind are only for a client's
     /// connection.
     ClientRequest = 19,
-    /// The host's answers to a client.
+    /// The node's answers to a client.
     ClientAnswer = 20,
     /// Keepalive, with the sender's wall clock in nanoseconds since the Unix epoch. Only for peers that expect it,
     /// [`super::peer::idle`].
@@ -538,13 +538,13 @@ pub(super) fn put_string(buffer: &mut Vec<u8>, bytes: &[u8]) {
     buffer.extend_from_slice(bytes);
 }
 
-/// Appends words, preceded by their number.
+/// Appends 64-bit words, preceded by their count.
 pub(super) fn put_words(buffer: &mut Vec<u8>, words: &[u64]) {
     buffer.extend_from_slice(&(words.len() as u32).to_le_bytes());
     put_each(buffer, words);
 }
 
-/// Appends words without their number.
+/// Appends 64-bit words without their count.
 pub(super) fn put_each<'a>(buffer: &mut Vec<u8>, words: impl IntoIterator<Item = &'a u64>) {
     for word in words {
         buffer.extend_from_slice(&word.to_le_bytes());
@@ -590,7 +590,7 @@ impl<'a> Fields<'a> {
         take(&mut self.rest, usize::try_from(length).ok()?)
     }
 
-    /// Words, preceded by their number.
+    /// 64-bit words, preceded by their count.
     pub fn words(&mut self) -> Option<Vec<u64>> {
         let length = usize::try_from(self.u32()?).ok()?.checked_mul(8)?;
         let mut words = Fields { rest: take(&mut self.rest, length)? };
@@ -671,7 +671,7 @@ mod tests {
             })
     }
 
-    /// Encoded again, it would lose a number.
+    /// If such a frame were decoded and encoded again, it would lose a number.
     #[test]
     fn a_rejection_with_a_number_that_no_proposal_has_is_damaged() {
         let rejected = |numbers| Rejected {
