@@ -25,7 +25,7 @@
 //! | `event`, `checkers` | the events that the checkers see, and the checkers: one file each |
 //! | `trace` | the hash and the transcript of a run |
 //! | `shrink` | the search for a shorter schedule of faults that still fails |
-//! | `history` | histories that real clients have recorded, for the same check |
+//! | `history` | histories that real clients have recorded, for the linearizability check |
 //! | `cli` | `make sim`, `make sim-mutants`, and the check of histories for `make chaos` |
 //!
 //! The code under test is that of real processes: all decisions of a node, the batching of writes, and the effect of a
@@ -84,7 +84,7 @@ use self::world::{RunFigures, World};
 pub struct Run {
     /// The violation that a checker found.
     pub violation: Option<Violation>,
-    /// A hash of everything that happened. Two runs of one plan have the same.
+    /// A hash of everything that happened. Two runs of one plan have the same hash.
     pub trace: u64,
     /// What happened, if `record` was set.
     pub transcript: Vec<String>,
@@ -98,7 +98,7 @@ pub fn run(plan: &Plan, record: bool) -> Run {
     run_with(plan, record, None)
 }
 
-/// Runs a plan, with a guest if there is one.
+/// Runs a plan, with a user's state machine (a guest) if there is one.
 fn run_with(plan: &Plan, record: bool, guest: Option<Box<dyn Guest>>) -> Run {
     let mut world = World::new(plan, record);
     world.guest = guest;

@@ -14,7 +14,7 @@ pub type Answer = Option<u64>;
 pub enum ObjectAction {
     /// Sets a register. Returns its previous value.
     Write(u64),
-    /// Sets a register if it holds the first value. Returns its previous value.
+    /// Sets a register to the second value if it holds the first. Returns its previous value.
     CompareAndSet(Option<u64>, u64),
     /// Adds to a counter. Returns its new value.
     Add(u64),
@@ -33,7 +33,7 @@ pub struct Operation {
     pub action: ObjectAction,
 }
 
-/// The kinds of objects, in the order in which consecutive keys have them.
+/// The kinds of objects. Consecutive keys cycle through them in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectKind {
     /// Holds one value.
@@ -107,7 +107,7 @@ impl Objects {
         self.0.entry(operation.key).or_insert_with(|| Object::new(operation.key)).act(operation.action)
     }
 
-    /// Copies these objects from `other`.
+    /// Copies the objects with these keys from `other`.
     pub fn follow(&mut self, other: &Self, keys: impl IntoIterator<Item = Key>) {
         self.0.extend(keys.into_iter().filter_map(|key| Some((key, other.0.get(&key)?.clone()))));
     }
@@ -130,7 +130,7 @@ impl Objects {
         }
     }
 
-    /// Decodes what [`Self::put`] encoded. Nothing may follow.
+    /// Decodes what [`Self::put`] encoded. Returns `None` if words are missing or left over.
     pub fn take(words: &mut impl Iterator<Item = u64>) -> Option<Self> {
         let mut objects = BTreeMap::new();
         for _ in 0..words.next()? {

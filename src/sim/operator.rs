@@ -19,7 +19,7 @@ use crate::node::initiative::{runs_under, NAME};
 use crate::node::Routes as _;
 use crate::port::Request;
 
-/// The numbers of the operator's calls. Those of clients' calls and leadership transfers are lower.
+/// The token of the operator's first call. Clients' calls and leadership transfers have lower tokens.
 pub const FIRST: Token = 1 << 49;
 
 /// The distance between the ids that the operator chooses. The ids that the cluster chooses lie between them.
@@ -40,7 +40,7 @@ struct ChangeRequest {
     changes: Vec<Change>,
     /// The machine that is started when the cluster has chosen an id for it.
     joins: Option<Newcomer>,
-    /// Whether the request is impossible.
+    /// Whether the cluster must refuse the request.
     is_impossible: bool,
 }
 
@@ -219,7 +219,7 @@ impl World {
         }
     }
 
-    /// Treats nodes as healthy again that a recovery had left behind, if they have an empty log and become members now.
+    /// Counts these new members as healthy again if a recovery had excluded them and their logs are empty.
     fn readmit_empty_nodes(&mut self, ids: &[NodeId]) {
         for machine in 0..self.machines.len() {
             let at = &self.machines[machine];
@@ -338,7 +338,7 @@ impl World {
         }
         let id = used.unwrap_or_else(|| self.callers.operator.new_id());
         self.begin_newcomer(machine, id, None, None);
-        // The cluster never admits a node with a used id.
+        // The cluster never accepts a node with the id of a removed member.
         self.machines[machine].is_written_off = used.is_some();
         Some(ChangeRequest {
             changes: vec![Change::AddLearner { id, member }],
@@ -364,8 +364,8 @@ impl World {
         (0..machines).map(|step| (first + step) % machines).find(|machine| self.is_free(*machine))
     }
 
-    /// Starts a node on a machine with an empty disk. Its list contains the current members, the node that answered,
-    /// and itself.
+    /// Starts a node on a machine with an empty disk. Its list of members has the current members, the node that
+    /// answered the operator, and the new node itself.
     fn begin_newcomer(&mut self, machine: MachineId, id: NodeId, by: Option<Joins>, answered: Option<MachineId>) {
         self.kill(machine, SECOND);
         let members = self.newest_members().membership.members;
@@ -379,7 +379,7 @@ impl World {
             listed.insert(self.machines[answered].node, self.address(answered));
         }
         if listed.is_empty() {
-            // There is no member that it could join. Alone on its list, it would form a cluster of its own.
+            // There is no member that it could join. With only itself listed, it would form a cluster of its own.
             return;
         }
         listed.insert(id, self.address(machine));

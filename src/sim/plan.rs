@@ -26,7 +26,7 @@ pub const END: Time = 60 * SECOND;
 /// Without earlier faults, the cluster has a leader by then.
 pub const LED_FROM: Time = 8 * SECOND;
 
-/// The maximum size of a guest's command: the default of `Config.max_entry_bytes`.
+/// The maximum size of a command of a guest (a user's state machine): the default of `Config.max_entry_bytes`.
 pub const GUEST_BYTES_MAX: usize = 1 << 20;
 
 /// In most runs, all clients together make about this many calls per second, because more calls would leave less time
@@ -63,7 +63,7 @@ pub enum Crash {
 pub enum PlannedChange {
     /// A machine with an empty disk becomes a member: one that never was a member, was removed, or has lost its disk.
     Join { machine: usize, id: JoinId },
-    /// Such a machine joins by name, perhaps not for the first time. It gets a vote without a further call.
+    /// A machine with an empty disk joins by name, perhaps not for the first time. It gets a vote without a call.
     JoinByName { machine: usize },
     /// A learner gets a vote.
     Promote,
@@ -82,9 +82,9 @@ pub enum PlannedChange {
 /// The id with which a machine joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinId {
-    /// A new one that the operator chooses.
+    /// A new id that the operator chooses.
     New,
-    /// One that the cluster chooses.
+    /// An id that the cluster chooses.
     Open,
     /// The id of a removed member, which must be refused.
     Used,
@@ -214,9 +214,9 @@ pub struct Gap {
 pub struct Plan {
     /// The seed. What is decided during the run is drawn from it as well.
     pub seed: u64,
-    /// The edition by whose rules it was drawn.
+    /// The edition of the rules by which this plan was drawn ([`EDITION`]).
     pub edition: u32,
-    /// How many machines have nodes that found the cluster.
+    /// How many machines run founders: the first members of the cluster.
     pub nodes: usize,
     /// How many other machines may join later.
     pub spares: usize,
@@ -234,7 +234,7 @@ pub struct Plan {
     pub latency: (Time, Time),
     /// How long an fsync takes, at least and at most.
     pub fsync: (Time, Time),
-    /// Whether the disks hold files with the real log.
+    /// Whether the simulated disks keep their logs in real files (`storage::disk`).
     pub files: bool,
     /// Whether applications take snapshots, and logs are compacted.
     pub takes_snapshots: bool,
@@ -244,7 +244,7 @@ pub struct Plan {
     pub troubled_installs: bool,
     /// Whether processes crash when a membership change is appended or takes effect.
     pub troubled_changes: bool,
-    /// Whether nodes have names: those that found the cluster, and those that join by name.
+    /// Whether the founders have names, and other nodes join by name.
     pub names: bool,
     /// Whether many reads have deadlines that are too short for an answer.
     pub hasty_reads: bool,
@@ -256,12 +256,12 @@ pub struct Plan {
     pub remotes: usize,
     /// The session of such a client ends after this time without a renewal.
     pub session_ttl: Time,
-    /// Whether answers about locks are often lost. Clients change their hosts often, nodes learn the results of their
-    /// calls from snapshots, and many locks are taken at once or not at all.
+    /// Whether answers about locks are often lost. Clients often reconnect to other nodes, nodes learn the results of
+    /// their calls from snapshots, and many requests for a lock do not wait if it is held.
     pub loses_answers: bool,
     /// Of 100 commands this many have an idempotency key, and are proposed through another machine as well.
     pub keyed: u32,
-    /// Machines whose nodes refuse longer commands than this when they lead. The other nodes accept them.
+    /// A lower `max_entry_bytes` for some machines: as leaders, they refuse commands that the other nodes accept.
     pub entry_limits: BTreeMap<MachineId, u64>,
     /// Whether nodes detect that a peer's process has ended, and not only its connections.
     pub notices_ends: bool,
@@ -272,9 +272,9 @@ pub struct Plan {
     pub cannot_dial: BTreeSet<(MachineId, MachineId)>,
     /// How many groups there are besides the first one, at most at a time.
     pub groups: usize,
-    /// A machine's pause between two calls to them, on average.
+    /// A machine's pause between two calls to these groups, on average.
     pub group_pause: Time,
-    /// How many members have a replica of each; 0 for all.
+    /// How many members have a replica of each of these groups; 0 for all.
     pub replicas: u64,
     /// The faults, sorted by time.
     pub faults: Vec<Scheduled>,
@@ -318,7 +318,7 @@ impl Plan {
     fn of(seed: u64, edition: u32, nodes: Option<usize>) -> Self {
         let has_guest = nodes.is_some();
         let stream = |number: u64| Rng::with_seed(seed ^ 0x5eed_0000_0000_0000 ^ number);
-        // The generator for something that one in `many` plans without a guest have had since an edition.
+        // Returns generator `number` for one in `many` plans without a guest, from edition `since` on.
         let rare = |since: u32, number: u64, many: u32| {
             let mut rng = stream(number);
             (edition >= since && !has_guest && rng.u32(0..many) == 0).then_some(rng)
@@ -448,7 +448,7 @@ impl Plan {
                 plan.draw_overtaken_calls(&mut rng);
             }
         }
-        // Before, the faults of a troubled formation stayed in the order in which they were drawn.
+        // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
             plan.sort_faults();
         }
@@ -557,7 +557,7 @@ impl Plan {
         }
     }
 
-    /// Lets answers about locks be lost, because clients lose their hosts, and snapshots replace entries.
+    /// Lets answers about locks be lost, because clients lose their connections, and snapshots replace entries.
     fn draw_lost_answers(&mut self, rng: &mut Rng) {
         self.loses_answers = true;
         if self.remotes == 0 {
@@ -580,9 +580,9 @@ impl Plan {
         self.lock_ttl.is_some() && !is_recovered
     }
 
-    /// Draws gaps: the cluster is idle for longer than an unrenewed lease. At the end of a gap the leader is cut off,
-    /// with entries that the other nodes lack, and whose timestamps are much later than those of all earlier entries.
-    /// Soon it leads again.
+    /// Draws gaps: the cluster is idle for longer than an unrenewed lease. At the end of a gap the leader is cut off.
+    /// It then has entries that the other nodes lack, with timestamps much later than those of all earlier entries.
+    /// Soon that node leads again.
     fn draw_gaps(&mut self, rng: &mut Rng, ttl: Time) {
         let mut from = rng.u64(5..10) * SECOND;
         while from < HEALED - 16 * SECOND {
@@ -632,8 +632,8 @@ impl Plan {
         self.take_snapshots_early();
     }
 
-    /// Lets a snapshot be taken after `snapshot_entries` entries, although it is larger than they are: states are small
-    /// here, and commands even smaller.
+    /// Lets a snapshot be taken after `snapshot_entries` entries, even if the snapshot is larger than these entries.
+    /// That is usual here: states are small, but commands are even smaller.
     fn take_snapshots_early(&mut self) {
         let tuning = &mut self.tuning;
         tuning.snapshot_bytes = tuning.snapshot_bytes.min(tuning.snapshot_entries.saturating_mul(COMMAND_BYTES));
@@ -723,7 +723,7 @@ impl Plan {
     /// Lets clients create and use other groups than the first one.
     fn draw_groups(&mut self, rng: &mut Rng) {
         self.groups = *pick(rng, &[1, 2, 5]);
-        // Peers remember only what a disk holds of the first group, so a copy is found out with certainty only by that.
+        // Peers are certain to detect an old copy of a disk only if it lacks data of the first group.
         self.faults.retain(|it| !matches!(it.fault, Fault::RollBack { .. } | Fault::Clone { .. }));
     }
 
@@ -749,8 +749,8 @@ impl Plan {
         }
     }
 
-    /// Lets the leader commit calls of a node that it cannot reach, and compact them. When the node gets the snapshot that
-    /// contains them, its disk is slow: many calls must end before the application has the new state.
+    /// Lets the leader commit calls of a node that it cannot reach, and compact them. When the node gets the snapshot
+    /// that contains them, its disk is slow: many calls must end before the application has the new state.
     fn draw_overtaken_calls(&mut self, rng: &mut Rng) {
         (self.takes_snapshots, self.troubled_installs) = (true, false);
         self.think = 50 * MS;
@@ -847,8 +847,8 @@ impl Plan {
     }
 
     /// Isolates the leader until the last fault ends, with pending calls that have no deadline. When it is back, the
-    /// other nodes have compacted the entry that would have shown it that its own entries are lost, and no later leader
-    /// shows it either.
+    /// other nodes have compacted the entry from which it would learn that its own entries are lost. It does not learn
+    /// that from a later leader either.
     fn draw_forgotten_leader(&mut self, rng: &mut Rng) {
         self.troubled_installs = true;
         (self.clients, self.think) = (3, 50 * MS);
@@ -1005,8 +1005,8 @@ fn torn_formation(rng: &mut Rng, nodes: usize) -> Vec<Scheduled> {
     (0..rng.usize(1..6)).map(|_| upset(rng)).collect()
 }
 
-/// The founders connect, except for one of them and a few latecomers, which do not reach each other. When the first
-/// node has stored who the members are, the latecomers are cut off from the rest. The one founder loses its disk, and
+/// All founders connect, except that one founder (`lost`) and a few latecomers do not reach each other. When the first
+/// node has stored who the members are, the latecomers are cut off from the rest. Then `lost` loses its disk, and
 /// its new process connects to the latecomers. If a node took part as soon as it had connected to all founders, each
 /// side could form a cluster (`engine::formation`).
 fn split_formation(rng: &mut Rng, nodes: usize) -> Vec<Scheduled> {

@@ -28,10 +28,10 @@ const GIVEN_UP: Time = HEALED + 3 * SECOND;
 const DIR: &str = "simulated";
 
 impl World {
-    /// Loses machines for good, until no quorum is left. `first` survives if it is intact, or else the next one.
+    /// Destroys machines until no quorum is left. The first intact machine from `first` on survives.
     pub(super) fn lose_quorum(&mut self, first: MachineId) {
         let count = self.plan.machines();
-        let mut members = (0..count).map(|step| (first + step) % count).filter(|machine| self.is_left(*machine));
+        let mut members = (0..count).map(|step| (first + step) % count).filter(|machine| self.is_intact(*machine));
         let Some(survivor) = members.next() else { return };
         let mut others = members.collect::<Vec<_>>();
         self.rng.shuffle(&mut others);
@@ -48,7 +48,7 @@ impl World {
     }
 
     /// Whether this machine runs a member that has lost nothing.
-    fn is_left(&self, machine: MachineId) -> bool {
+    fn is_intact(&self, machine: MachineId) -> bool {
         let at = &self.machines[machine];
         let process = at.process.as_ref().filter(|_| at.runs && !at.is_written_off);
         process.is_some_and(|process| {
@@ -74,7 +74,7 @@ impl World {
         // operator tries again later.
         let machines = self.machines[..self.plan.machines()].iter();
         let all_run = machines.filter(|at| at.runs && !at.is_written_off).all(|at| at.process.is_some());
-        if !all_run || self.has_any_quorum() || !self.is_left(machine) {
+        if !all_run || self.has_any_quorum() || !self.is_intact(machine) {
             if self.now < GIVEN_UP {
                 self.schedule(self.now + SECOND, Happening::Recover(machine));
             }
@@ -143,7 +143,7 @@ impl World {
             let log = opened.reader.entries(FIRST_GROUP, begin.0 + 1, end, u64::MAX).expect("it was opened");
             before = Some((begin, log));
             match self.rng.u32(0..4) {
-                // It is killed before it writes anything.
+                // `aioraft recover` is killed before it writes anything.
                 0 => {}
                 1 => {
                     let power_fails = self.rng.bool();

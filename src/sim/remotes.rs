@@ -41,7 +41,7 @@ pub(super) struct Remotes {
 
 #[derive(Default)]
 pub(super) struct Remote {
-    /// Whether it uses another group than the first one, and which.
+    /// Whether the client uses another group than the first one: `group`, once it has chosen one.
     uses_group: bool,
     pub group: Option<GroupId>,
     /// The id of its session; 0 without one.
@@ -122,7 +122,7 @@ impl Remotes {
 }
 
 impl Remote {
-    /// The client waits for no number below this one.
+    /// The lowest number of a pending call, or the number of the next call if none is pending.
     fn floor(&self) -> u64 {
         self.calls.first_key_value().map_or(self.last_number + 1, |(number, _)| *number)
     }
@@ -372,7 +372,7 @@ impl World {
             ToClient::Result { client, number, applied_by, group } => {
                 let results = process.results_of(group);
                 let found = results.and_then(|results| results.get(client, number, |found| found.cloned()));
-                // Without an outcome, the result is not known any more.
+                // An empty outcome means that the host no longer has the result.
                 let (index, outcome) =
                     found.map_or((applied_by, Vec::new()), |CommandOutcome { index, outcome, .. }| (index, outcome));
                 ToClient::Outcome { number, index, outcome }
@@ -426,7 +426,7 @@ impl World {
             }
             ToClient::Refused { number, is_unsent, .. } => {
                 let attempts = client.calls.get(&number).map_or(0, |call| call.attempts);
-                // A previous host may have proposed it.
+                // If the command was sent more than once, a previous host may have proposed it.
                 let how = if is_unsent && attempts <= 1 { Ended::NotCommitted } else { Ended::Unknown };
                 self.end_remote_call(remote, machine, number, how);
             }
@@ -508,7 +508,7 @@ impl World {
         self.begin_remote_call(remote, Wants::Claim { at: self.now }, payload, None);
     }
 
-    /// The client did not get the lock at once.
+    /// Reports to the checkers that the client did not get a lock which it takes at once or not at all ([`UNUSED`]).
     fn try_refused(&mut self, remote: usize, number: u64) {
         let client = &self.callers.remotes.all[remote];
         let is_claim = client.calls.get(&number).is_some_and(|call| matches!(call.wants, Wants::Claim { .. }));

@@ -250,7 +250,7 @@ impl World {
                     }
                     process.persister.tasks.push(task);
                 }
-                // The application of the first group learns of it too.
+                // The simulator closes a group's application when that of the first group learns of the removal.
                 Output::CloseGroup { .. } => {}
                 Output::Deliver(group, completion) => {
                     match (&completion, process.groups.applications.get_mut(&group)) {
@@ -345,7 +345,7 @@ impl World {
     fn watch_changes(&mut self, machine: MachineId, process: &Process, changes: &[Change]) {
         let id = process.id;
         self.trace.note(self.now, &[22, machine as u64], || format!("node {id}: by itself {changes:?}"));
-        // Those that leave were removed by the operator, and leave the other groups first.
+        // A member with `leaves_since` is not displaced: the operator has removed it, and it leaves its groups first.
         let members = &process.node.replica.engine.membership().members;
         let leaves = |id: &NodeId| members.get(id).is_some_and(|member| member.leaves_since > 0);
         for change in changes {

@@ -11,7 +11,7 @@ pub fn shrink(plan: &Plan) -> (Plan, Run) {
     let mut best = plan.clone();
     let mut runs = 0;
     let mut part = best.faults.len().max(1);
-    // Leave out half of the faults, then quarters, and so on down to single ones, until none can be left out.
+    // Leave out all faults, then halves, quarters, and so on down to single ones, until none can be left out.
     while part > 0 && runs < RUNS_MAX {
         let mut at = 0;
         let mut shorter = false;

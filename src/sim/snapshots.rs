@@ -42,7 +42,7 @@ impl World {
         Some(connection.ends[1 - connection.end_of(process.place)])
     }
 
-    /// A snapshot arrives if its sender is still admitted and the links work. Its sender gets a confirmation, unless
+    /// A snapshot arrives if its sender is still connected and the links work. Its sender gets a confirmation, unless
     /// the links have failed since.
     pub(super) fn snapshot_arrives(
         &mut self,
@@ -81,7 +81,7 @@ impl World {
         self.schedule(at, sent(from, peer, file.name().group, is_known));
     }
 
-    /// Passes something that has arrived to a process, if that still runs.
+    /// Passes a network event to a process, if the process still runs.
     pub(super) fn occurs(&mut self, place: Place, occurred: NetworkEvent) {
         if !self.is_torn(&occurred) && self.with(place, |_, process| process.network.occurred.push(occurred)).is_some()
         {

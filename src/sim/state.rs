@@ -12,7 +12,7 @@ pub struct ApplicationState {
 }
 
 impl ApplicationState {
-    /// Makes this state equal to `other`, which has used only these objects since the two were equal.
+    /// Makes this state equal to `other`. Since the two were last equal, `other` has changed only the objects `used`.
     pub fn follow(&mut self, other: &Self, used: impl IntoIterator<Item = Key>) {
         self.objects.follow(&other.objects, used);
         self.digest = other.digest;

@@ -11,7 +11,7 @@ use super::world::World;
 use crate::engine::Token;
 use crate::port::Request;
 
-/// The numbers of these calls. Clients' calls have lower ones.
+/// The token of the first call for a leadership transfer. Clients' calls have lower tokens.
 const FIRST: Token = 1 << 48;
 
 /// The calls for leadership transfers.
@@ -19,7 +19,7 @@ const FIRST: Token = 1 << 48;
 pub struct TransferCalls {
     /// The machine of each pending call.
     pending: BTreeMap<Token, MachineId>,
-    /// How many there were in all.
+    /// How many calls were made in all.
     count: Token,
 }
 
@@ -47,7 +47,7 @@ impl World {
         self.wake_soon(machine);
     }
 
-    /// Such a call ends. Returns `false` if `token` is no such call.
+    /// A call for a leadership transfer ends. Returns `false` if `token` belongs to another kind of call.
     pub(super) fn end_transfer(&mut self, token: Token, is_lost: bool) -> bool {
         let Some(machine) = self.callers.transfers.pending.remove(&token) else {
             return (FIRST..CHANGES).contains(&token);

@@ -128,8 +128,8 @@ impl World {
         }
     }
 
-    /// The operating system at `there` reports that no process listens. So the process that was dialled there has
-    /// ended, if no connection to it is left (`transport::Peers::refused_at`).
+    /// The operating system at `there` reports that no process listens. If no connection to the peer is left, the
+    /// process that was dialled there has ended (`transport::Peers::refused_at`).
     pub(super) fn not_listening(&mut self, place: Place, peer: NodeId, there: MachineId) {
         let Some(process) = self.process(place) else { return };
         let entry = process.network.peers.entry(peer).or_default();
@@ -182,7 +182,8 @@ impl World {
         }
     }
 
-    /// The dialling process has admitted the other one as well. Only now does the latter send and receive.
+    /// The dialler's confirmation arrives: it has accepted the handshake too. Only now does the acceptor use the
+    /// connection.
     pub(super) fn confirm(&mut self, id: ConnectionId) {
         let Some(connection) = self.wires.connections.get(&id).filter(|it| it.open[ACCEPTOR]) else { return };
         let (ends, hello) = (connection.ends, Rc::clone(&connection.hellos[DIALLER]));
@@ -265,7 +266,7 @@ impl World {
         let end = connection.end_of(process.place);
         let peer = connection.hellos[1 - end].from;
         let Some(entry) = process.network.peers.get_mut(&peer) else { return };
-        // A connection that has lasted is dialled again without a pause (`transport::peer::dialer`).
+        // After a connection of a second or more, the node redials at once (`transport::peer::dialer`).
         let has_lasted = self.plan.notices_ends && self.now >= connection.since + SECOND;
         entry.forget(id);
         self.trace.note(self.now, &[7, id], || format!("node {}: connection {id} to node {peer} ends", process.id));
@@ -454,8 +455,8 @@ impl World {
     }
 }
 
-/// Checks a peer's hello message. Returns whether the record that contains this start of the peer is durable, which it must
-/// be before the answer.
+/// Checks a peer's hello message. Returns whether this node has durably recorded this start of the peer. Until then,
+/// the node must not answer.
 fn check(process: &Process, ours: &Hello, theirs: &Hello) -> Result<bool, Refusal> {
     check_ends(ours, theirs)?;
     process.network.gate.admit(theirs)?;

@@ -39,7 +39,7 @@ enum Keyed {
     No,
     /// Its first caller.
     First,
-    /// Another one, on any machine, that does not wait for the command.
+    /// A second caller of the same command, on any machine. Its outcome is ignored.
     Second,
 }
 
@@ -51,7 +51,7 @@ struct OpenCall {
     keyed: Keyed,
 }
 
-/// The lowest key that is not used before the objects change next.
+/// The first key of the next generation of objects ([`GENERATION`]).
 pub(super) fn fresh_keys(now: Time) -> Key {
     (now / GENERATION + 1) * OBJECTS
 }

@@ -54,13 +54,13 @@ pub(super) enum Happening {
     Remote(usize),
     /// An event from the network arrives at a process.
     Arrival(Place, Box<transport::NetworkEvent>),
-    /// A reply from its host arrives at such a client, on this connection.
+    /// A node's reply arrives at a client without a replica, on this connection.
     Reply(usize, ConnectionId, Box<ToClient>),
     /// A process dials a peer.
     Dial(Place, NodeId),
     /// The dialling process's hello message arrives at the machine that it dialled.
     Hello(Place, MachineId, Rc<Hello>),
-    /// The answer to that arrives at the dialling process.
+    /// The answer to a hello message arrives at the dialling process.
     Welcome(ConnectionId),
     /// A process learns that no process listens on the machine that it dialled.
     NotListening(Place, NodeId, MachineId),
@@ -99,11 +99,11 @@ pub struct RunFigures {
     pub happenings: u64,
     /// Calls that clients made.
     pub calls: u64,
-    /// Those of them that were answered.
+    /// Calls that were answered.
     pub answered: u64,
     /// Entries applied, over all machines.
     pub applied: u64,
-    /// Those of groups besides the first one.
+    /// Entries applied in groups besides the first one.
     pub of_groups: u64,
     /// Starts of a process.
     pub starts: u64,
@@ -117,7 +117,7 @@ pub struct RunFigures {
     pub changes: u64,
     /// Nodes that were started with an empty disk, to join.
     pub joined: u64,
-    /// Those of them that joined by name.
+    /// Nodes that were started to join by name.
     pub named: u64,
     /// Clusters that were recovered after they had lost their quorum.
     pub recovered: u64,
@@ -141,15 +141,15 @@ pub struct RunFigures {
     pub repeated: u64,
     /// Calls of clients without a replica.
     pub remote_calls: u64,
-    /// Answered ones to groups besides the first one.
+    /// Calls of such clients to groups besides the first one that were answered.
     pub remote_calls_of_groups: u64,
-    /// Those of them that were sent more than once, and answered.
+    /// Commands of such clients, to any group, that were sent more than once and answered.
     pub second_copies: u64,
     /// Sessions of such clients that expired while the client still ran.
     pub expired: u64,
     /// Histories of objects that were checked.
     pub histories: u64,
-    /// Those of them that took too long to check.
+    /// Histories that took too long to check.
     pub undecided: u64,
     /// How many runs these figures are the sum of.
     pub worlds: u64,
@@ -175,7 +175,7 @@ pub struct World {
     pub(super) forming: Forming,
 }
 
-/// All that call the nodes.
+/// The clients, applications and operator that make calls to the nodes.
 pub(super) struct Callers {
     pub workload: Workload,
     pub transfers: TransferCalls,
@@ -277,7 +277,7 @@ impl World {
         self.checkers.violation().map_or(Ok(()), Err)
     }
 
-    /// Until when a suspended process or a blocked event loop delays this.
+    /// Until when a suspended process or a blocked event loop delays `what`.
     fn delayed_until(&self, what: &Happening) -> Time {
         let paused_until = |machine: MachineId| self.machines[machine].faults.paused_until;
         let end_paused_until = |id, end: usize| {
@@ -409,7 +409,8 @@ impl World {
         self.lose_group_calls(machine);
     }
 
-    /// The groups of which no majority runs. Members that were removed from the cluster have left its groups before.
+    /// The groups of which no majority runs. A member that was removed from the cluster counts as running: it has
+    /// left its groups before.
     fn lost_groups(&self, newest: &Newest, healthy: &[(MachineId, Option<Standing>)]) -> BTreeSet<GroupId> {
         let counts = |id| self.is_healthy(id) || !newest.membership.members.contains_key(&id);
         let applied = |found: &Option<(u64, ConfState)>| found.as_ref().map(|(applied, _)| *applied);

@@ -12,7 +12,7 @@
 //! | `log/*.rewrite` | raft-engine's rewrite queue: live data that a purge has copied from old append files |
 //! | `log/LOCK` | raft-engine's lock |
 //! | `snapshots/*.snapshot` | complete snapshots. One is in use once a record in the log names it (rule D1) |
-//! | `snapshots/*.part` | incomplete snapshots (`../snapshot/file_name.rs`) |
+//! | `snapshots/*.part` | incomplete snapshots (`snapshot/file_name.rs`) |
 //!
 //! A node opens the directory with [`open`]. [`view`] reads it without changing it.
 //!
@@ -20,10 +20,10 @@
 //!
 //! Each [`WriteBatch`](super::WriteBatch) is one batch of raft-engine. An entry is stored in its group as a version
 //! byte and the entry's protobuf encoding. A record has a version and the group's id in front (`disk/records.rs`).
-//! Besides the caller's records, each group has three: its first and last index, the terms of its entries, and its hard
-//! state with the index of the last configuration change. So opening a log reads no entries. The log itself uses four
-//! groups at the end of the id space: for the sequence number of the batch, for the node's records, and for two probes
-//! of raft-engine's block cache.
+//! Besides the caller's records, each group has three records: its first and last index, the terms of its entries, and
+//! its hard state with the index of the last configuration change. So opening a log reads no entries. The log uses four
+//! groups of its own at the end of the id space: one for the sequence number of the batch, one for the node's records,
+//! and two for the probes of raft-engine's block cache.
 //!
 //! # Defects of raft-engine
 //!
@@ -129,8 +129,8 @@ struct LogOptions {
     /// Disk space to reserve for when the disk is full; 0 for a log that does not check the free space.
     reserve_bytes: u64,
     guard_period: Duration,
-    /// The guard is updated at most every `guard_pause_factor` times the duration of its last update, so that a slow
-    /// disk is not kept busy with it.
+    /// The pause between two updates of the guard is at least this many times the duration of the last update, so that
+    /// updates do not keep a slow disk busy.
     guard_pause_factor: u32,
 }
 

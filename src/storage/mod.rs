@@ -2,6 +2,16 @@
 //!
 //! Only the persist thread writes the log, and any thread reads it. A batch is atomic: after a crash, the log holds all
 //! of it or nothing.
+//!
+//! | file | content |
+//! |---|---|
+//! | `mod` | the log's traits, [`LogWriter`] and [`LogReader`], and the types that they take and return |
+//! | [`disk`] | the log on disk, in raft-engine, and the data directory |
+//! | [`memory`] | the log in memory |
+//! | `state` | how a write changes a [`GroupState`], in both logs |
+//! | [`snapshot`] | snapshot files and backups |
+//! | `error` | [`StorageError`] |
+//! | `conformance` | tests that both logs must pass |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,7 +74,7 @@ pub struct TermRun {
 }
 
 /// Returns an upper bound for the index of the last configuration change in a log to which `appended` was added.
-/// `before` is the bound before that.
+/// `before` is the bound of the log without these entries.
 pub fn last_change(before: u64, appended: &[Entry]) -> u64 {
     let Some(first) = appended.first() else { return before };
     let is_change = |entry: &&Entry| entry.entry_type != EntryType::EntryNormal as i32;
@@ -124,8 +134,8 @@ pub struct LogFigures {
     pub max_fsync: Duration,
     /// Bytes in the log's files.
     pub bytes: u64,
-    /// The number of the last batch that the log had when it was opened. Batches of all groups are numbered together; 0
-    /// in memory.
+    /// The number of the last batch that the log had when it was opened. The batches of all groups share one
+    /// sequence. Always 0 for the log in memory.
     pub found_batch: u64,
     /// The number of the last durable batch.
     pub durable_batch: u64,
@@ -159,7 +169,7 @@ fn check_group(group: GroupId) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Admits entries up to a total encoded size, but always the first one.
+/// Limits a read: accepts entries up to a total encoded size, and the first one whatever its size.
 struct ByteLimit {
     left: u64,
     has_admitted: bool,

@@ -3,6 +3,19 @@
 //! A file has a [`Head`] and the application's chunks. It is in use as long as the log's [`RECORD`] of its group names
 //! it. [`SnapshotStore::retain`] removes all other files (rule D1). A snapshot is sent to other nodes as the unchanged
 //! bytes of its file.
+//!
+//! | file | content |
+//! |---|---|
+//! | `store` | the [`SnapshotStore`]: the snapshot files in one directory |
+//! | `folder` | the file operations that the store needs, on disk and in memory |
+//! | `file_name`, `format` | the names of the files, and their bytes: the encoder and the parser |
+//! | `writer` | writes a snapshot of this node |
+//! | `receiver` | receives a snapshot from another node |
+//! | `part_file`, `buffered_writer` | the incomplete file of a writer or receiver, and the writes to it |
+//! | `whole`, `piece_reader` | a complete file, and how it is read piece by piece |
+//! | `view` | reads the files of a data directory without changing them |
+//! | [`backup`] | backups: snapshots in one file outside of a data directory |
+//! | `conformance`, `tests` | tests that the stores on disk and in memory must both pass; all other tests |
 
 pub mod backup;
 mod buffered_writer;
@@ -85,7 +98,7 @@ pub fn snapshot_name(state: &GroupState) -> Result<Option<SnapshotName>, Storage
     }
 }
 
-/// The type that the application's `snapshot()` has returned. `restore()` gets the same.
+/// The type that the application's `snapshot()` has returned. `restore()` gets the same type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(u8)]
 pub enum Form {
@@ -126,13 +139,13 @@ pub trait SnapshotStore: Send + Sync {
     /// Opens a complete file.
     fn open(&self, name: &SnapshotName) -> Result<Arc<dyn SnapshotFile>, StorageError>;
 
-    /// Removes all files except these. Open files stay readable until they are dropped.
+    /// Removes all files except those of `names`. Open files stay readable until they are dropped.
     ///
-    /// These files are also kept:
+    /// The following files are also kept:
     ///
     /// - those that are being written;
-    /// - those that were finished since the start and have a higher index, because their record may be about to be
-    ///   written;
+    /// - those that were finished since the start and have a higher index than their group's file in `names`,
+    ///   because their record may be about to be written;
     /// - in each group, the partly received file with the highest index, if that is higher than those of the given
     ///   files;
     /// - files that this store has not created.

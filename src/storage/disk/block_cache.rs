@@ -47,7 +47,7 @@ pub(super) fn evict_foreign_block(engine: &Engine<LogFiles>, log_id: u64) -> Res
     LAST_LOG.set(0);
     for group in GROUPS {
         match engine.get_entry::<Probes>(group, INDEX) {
-            // The read that hits the cache returns a byte of the foreign block, which can be any.
+            // The read that hits the cache returns an arbitrary byte of the foreign block, and may fail to decode it.
             Ok(Some(_)) | Err(raft_engine::Error::Protobuf(_)) => {}
             Ok(None) => {
                 return Err(raft_engine::Error::Corruption("a probe entry is missing from the log".to_owned()));

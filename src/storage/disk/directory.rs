@@ -156,7 +156,7 @@ pub(super) fn sync(dir: &Path) -> Result<(), StorageError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| StorageError::io(dir, "sync", error))
 }
 
-/// Creates directories that no other user can read, whatever the modes of the files in them.
+/// Returns a builder of directories that no other user can read, whatever the modes of the files in them.
 pub(crate) fn private() -> fs::DirBuilder {
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
@@ -177,7 +177,7 @@ pub(super) fn create(dir: &Path, mut builder: fs::DirBuilder) -> Result<(), Stor
         match path.parent() {
             // The parent of a relative path with one component is the empty path.
             Some(parent) if parent == Path::new("") => sync(Path::new("."))?,
-            // The user may have no right to read the parent. An administrator has created the directory then.
+            // If an administrator has created the directory, the user may have no right to read its parent.
             Some(parent) => match sync(parent) {
                 Err(StorageError::Io { source, .. })
                     if was_there && source.kind() == io::ErrorKind::PermissionDenied => {}

@@ -13,7 +13,7 @@ pub(super) struct DiskFaults {
 }
 
 impl DiskFaults {
-    /// Fails in place of a write for which there is no space, after as much of it as fits.
+    /// Called before a write. If it does not fit, writes the bytes that do, and fails.
     pub fn write(&mut self, file: &File, at: u64, bytes: &[u8]) -> io::Result<()> {
         if let Some(left) = &mut self.bytes_left {
             if (bytes.len() as u64) > *left {
@@ -28,7 +28,7 @@ impl DiskFaults {
         Ok(())
     }
 
-    /// Fails in place of a sync.
+    /// Called before a sync. Fails once `syncs_left` is used up.
     pub fn sync(&mut self) -> io::Result<()> {
         if let Some(left) = &mut self.syncs_left {
             match left.checked_sub(1) {

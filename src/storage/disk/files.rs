@@ -4,10 +4,10 @@
 //!   deferred ([`Phase::Opening`]). [`LogFiles::apply_deferred`] carries them out after the tail guard was checked. So
 //!   a log that is refused stays unchanged, byte for byte, and can be repaired by hand.
 //! - **After the first failure, every further change fails.** On a full disk, raft-engine begins another file. If the
-//!   process ends then, the directory cannot be opened again. Here it stays as a kill at the moment of the failure
-//!   would leave it.
+//!   process ends then, the directory cannot be opened again. With this rule, the directory stays as a kill at the
+//!   moment of the failure would leave it.
 //! - **A log can be opened read-only** ([`LogFiles::read_only`]). raft-engine then works in a temporary directory with
-//!   empty files of the same names, reads the log's own files in their place, and all its changes stay deferred.
+//!   empty files of the same names, and reads the log's own files instead. All its changes stay deferred.
 //! - **The tail guard is updated before a file is deleted.** It then records durably that the file may be missing, and
 //!   how much of the rewrite queue must be there, because that queue has a copy of the file's live data.
 

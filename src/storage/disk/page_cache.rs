@@ -34,7 +34,7 @@ pub(super) fn sync_and_drop(path: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Drops the pages that count as written, so that the next read is one of the disk. Not every file system can do this.
+/// Drops the pages that count as written, so that the next read comes from the disk. Not every file system can do this.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 pub(super) fn drop_written(path: &Path) {
     let _ = File::open(path).map(|file| rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed));

@@ -6,8 +6,8 @@
 //! purge only if no group would be reported. The purge then deletes files, and rewrites fewer than [`FEW_ENTRIES`]
 //! entries of each group.
 //!
-//! A group that grows is compacted now and then. An idle one is not: no file after its entries could be deleted. So
-//! the writer writes the entries of such groups again, at the log's end (`DiskWriter::renew`).
+//! A group that grows is compacted now and then. An idle group is not, and its old entries would prevent the deletion
+//! of their file and all later ones. So the writer writes them again, at the log's end (`DiskWriter::renew`).
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use fs2::FileExt;
 
-/// A log may use one eighth of its volume. Snapshots need space as well, at times for two of them.
+/// A log may use one eighth of its volume. Snapshots need space as well, and at times there are two.
 const VOLUME_SHARE_DIVISOR: u64 = 8;
 
 /// The name of the reserve's file.

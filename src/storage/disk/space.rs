@@ -3,8 +3,8 @@
 use super::directory::FileQueue;
 use super::files::LogFiles;
 
-/// How many more snapshots are requested for one shortage, if the first one did not suffice. The log of a group that cannot
-/// be compacted may keep all files, and then another snapshot frees nothing.
+/// How many more snapshots are requested when disk space is low, if the first one did not free enough. There is a limit
+/// because a group that cannot be compacted may keep all files, and then another snapshot frees nothing.
 const REPEATS_MAX: u32 = 2;
 
 /// What is known about the disk's free space.
@@ -39,7 +39,7 @@ impl Space {
         let Some(free) = reserve.free_bytes() else { return };
         self.is_low = was_needed || (first < last && free < low_bytes);
         self.needs_purge = self.is_low && first < last;
-        // If it was a quota that was full, the volume has more than this node may use.
+        // The failed write may have exceeded a quota. Then the volume has more free space than this node may use.
         self.free_bytes = if was_needed { free.min(reserve.bytes()) } else { free };
         self.shortages += u64::from(self.is_low);
         self.repeats_left = REPEATS_MAX;

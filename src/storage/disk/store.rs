@@ -14,7 +14,7 @@ use super::files::LogFiles;
 use crate::ids::GroupId;
 use crate::storage::StorageError;
 
-/// The writer and the reader of a log share it.
+/// An open log, shared by its writer and its reader.
 pub(super) struct Store {
     /// `None` only while this is dropped.
     engine: Option<Engine<LogFiles>>,

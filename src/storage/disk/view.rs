@@ -67,7 +67,7 @@ pub struct LogContents {
 struct Fingerprint {
     is_locked: bool,
     listing: Listing,
-    /// If a node has the directory open, only which files may be deleted: the log may grow while it is read.
+    /// The guard. If a node has the directory open, only its first files count: the log may grow while it is read.
     guard: Option<Guard>,
 }
 
@@ -76,7 +76,7 @@ impl Fingerprint {
         let is_locked = directory::is_locked(dir)?;
         // A damaged guard is the same before and after.
         let guard = GuardFile::read(&dir.join("guard")).ok().flatten();
-        // The guard is read before the files, so that these have all that it requires.
+        // The guard is read before the files, so that they hold at least what the guard records.
         let guard = guard.map(|guard| match is_locked {
             true => Guard { append_first: guard.append_first, rewrite_first: guard.rewrite_first, ..Guard::default() },
             false => guard,
@@ -85,9 +85,9 @@ impl Fingerprint {
     }
 }
 
-/// Reads a data directory. A running node may have it open: then the view is valid only if
-/// [`DirectoryView::still_holds`] returns true after the view was used, and shows a recent moment. Otherwise files were
-/// created or deleted meanwhile.
+/// Reads a data directory. If a running node has it open, the view shows a recent moment, but is valid only if
+/// [`DirectoryView::still_holds`] returns true after the view was used. Otherwise files were created or deleted
+/// meanwhile.
 ///
 /// # Errors
 ///
@@ -96,8 +96,8 @@ pub fn view(dir: &Path) -> Result<DirectoryView, StorageError> {
     view_in(dir, None)
 }
 
-/// As [`view`], for a node that is about to start there. It must be able to start without a temporary directory, as in a
-/// container whose other directories are read-only. So `dir` gets the one that reading the log needs if the system has none.
+/// As [`view`], for a node that is about to start there. Reading the log needs a temporary directory. If the system's
+/// one is not writable, as in a read-only container, the temporary directory is created in `dir`.
 ///
 /// # Errors
 ///

@@ -18,8 +18,8 @@ use super::{block_cache, records, LogOptions, Recovered, NODE_GROUP, SEQUENCE_GR
 use crate::ids::{GroupId, FIRST_GROUP};
 use crate::storage::{check_group, GroupState, GroupWrite, LogFigures, LogWriter, StorageError, WriteBatch};
 
-/// Divisors: one [`DiskWriter::renew`] writes at most 1/64 of the purge threshold again, or 1/16 of the log if that is over
-/// twice the threshold.
+/// Divisors that limit how much one [`DiskWriter::renew`] writes: 1/64 of the purge threshold, or 1/16 of the log if
+/// the log is over twice the threshold.
 const RENEWED_PART: u64 = 64;
 const RENEWED_PART_MAX: u64 = 16;
 const RENEWED_BYTES_MAX: u64 = 256 << 20;
@@ -68,7 +68,7 @@ impl DiskWriter {
     /// Makes the recovered data durable, and prepares the log for writing.
     ///
     /// After a kill, the end of the log may be only in the page cache. It must not be reported to Raft as durable
-    /// before this.
+    /// before this call has returned.
     pub fn start(&mut self) -> Result<(), StorageError> {
         let mut batch = LogBatch::default();
         for (group, state) in &self.groups {
@@ -232,12 +232,12 @@ impl DiskWriter {
         Ok(())
     }
 
-    /// Writes the entries of these groups again, at the log's end, so that the old files can be deleted. Does as much in
-    /// one call as delays no fsync for long, or more while disk space is low.
+    /// Writes the entries of these groups again, at the log's end, so that the old files can be deleted. One call
+    /// writes only a little, so that no fsync waits long. It writes more while disk space is low.
     ///
-    /// Waits until the log has doubled since the last purge, unless disk space is low: if most of the log is needed, there
-    /// is little to gain. A group too large for one call counts as a shortage if the log is over twice the purge threshold,
-    /// so that the group is compacted.
+    /// Waits until the log has doubled since the last purge, unless disk space is low: if most of the log is needed,
+    /// there is little to gain. If a group is too large for one call and the log is over twice the purge threshold,
+    /// this increases [`LogFigures::shortages`], so that the node compacts the group.
     fn renew(&mut self, groups: &[GroupId], log_bytes: u64) -> Result<(), StorageError> {
         let is_low = self.space.is_low;
         if !is_low && log_bytes < self.purge.left_bytes.saturating_mul(2) {

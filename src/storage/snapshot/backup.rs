@@ -2,7 +2,7 @@
 //!
 //! A backup of a cluster without groups is the unchanged file of the first group's snapshot. With groups, that file is
 //! followed by those of the other groups, and by a list of them ([`contents`]). Its head then has a format of its own,
-//! `BACKUP_VERSION`, so that releases that know no such backups refuse it and say so.
+//! `BACKUP_VERSION`, so that releases without support for groups in backups refuse it as too new.
 //!
 //! | file | what it is |
 //! |---|---|
@@ -37,7 +37,7 @@ impl BackupError {
     }
 }
 
-/// Replaces the advice of the log's errors, which concerns a node and its data directory.
+/// Rewords a storage error for a backup: its usual advice is about a node and its data directory.
 impl From<StorageError> for BackupError {
     fn from(error: StorageError) -> Self {
         Self(match error {

@@ -35,7 +35,7 @@ use crate::storage::StorageError;
 
 /// The longest payload of a piece.
 pub(super) const PIECE_BYTES_MAX: usize = 1 << 20;
-/// The largest engine's state. A reader keeps it in memory.
+/// The maximum size of the engine's state, which a reader keeps in memory.
 pub(super) const META_BYTES_MAX: usize = 256 << 20;
 /// Length of the end piece.
 pub(super) const END_LEN: usize = PIECE_HEAD_LEN + 24;
@@ -124,7 +124,7 @@ impl Counts {
 
 /// Encodes a snapshot file. `put` receives its bytes in order.
 pub(super) struct Encoder {
-    /// Without the engine's state.
+    /// The head, without the engine's state.
     head: Head,
     offset: u64,
     whole: Hasher,
@@ -361,7 +361,7 @@ impl Parser {
         self.pending.capacity()
     }
 
-    /// The length of the current piece, or that of a piece's head until this is complete.
+    /// The length of the current piece, or only that of the piece's head while the head is incomplete.
     fn current_piece_len(&self) -> Result<usize, Damage> {
         if self.expected == Expected::Head {
             return Ok(HEAD_LEN);

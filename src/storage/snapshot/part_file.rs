@@ -48,8 +48,8 @@ impl PartFile {
         if_exists(self.shared.folder.reopen(&self.part))
     }
 
-    /// Checks that the disk has space for the bytes of a snapshot after the first `received`. One that does not fit would
-    /// fill the disk at each attempt, and the log needs the same disk.
+    /// Checks that the disk has space for the bytes of a snapshot after the first `received`. A snapshot that does not
+    /// fit would fill the disk at each attempt, and the log needs the same disk.
     pub fn check_space(&self, name: &SnapshotName, received: u64) -> Result<(), StorageError> {
         let needed = name.bytes.saturating_sub(received);
         let is_too_small = || self.shared.folder.free_bytes().is_some_and(|free| free < needed);
@@ -77,8 +77,8 @@ impl PartFile {
         Ok(())
     }
 
-    /// Opens the complete file, if it is already there under its final name. From now on it stays like one that was just
-    /// finished: otherwise `retain` could remove it before the log names it.
+    /// Opens the complete file, if it is already there under its final name. The file is then pinned like one that was
+    /// just finished: otherwise `retain` could remove it before the log names it.
     pub fn open_whole(&self, name: &SnapshotName) -> io::Result<Arc<dyn Blob>> {
         // While this is locked, `retain` removes nothing.
         let mut pinned = self.shared.pinned.lock();
@@ -106,7 +106,7 @@ impl PartFile {
         self.sync_folder(&path)
     }
 
-    /// Makes a complete file durable that was already there under its final name. Whether it was synced is unknown.
+    /// Syncs a complete file that was found under its final name: an earlier attempt may not have made it durable.
     pub fn confirm(&self, blob: &dyn Blob, name: &SnapshotName) -> Result<(), StorageError> {
         let path = self.path_of(&FileName::Whole(*name));
         self.shared.pinned.lock().finished.insert(*name);

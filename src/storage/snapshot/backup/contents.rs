@@ -10,23 +10,23 @@ use crate::ids::GroupId;
 use crate::storage::snapshot::folder::Blob;
 use crate::storage::snapshot::SnapshotName;
 
-/// The bytes behind the message.
+/// The length of what follows the message: its length and the CRC-32.
 const FOOTER_LEN: usize = 12;
 
-/// The longest message. With as many groups as a cluster can have, it is a tenth of that.
+/// The maximum length of the message. With as many groups as a cluster can have, it needs less than a tenth of this.
 const BYTES_MAX: u64 = 8 << 20;
 
 /// Groups that the first group's table names, and of which the backup has no state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Missing {
-    /// They were removed while the backup was made.
+    /// Groups that were removed while the backup was made.
     pub removed: Vec<GroupId>,
-    /// No node had a copy to give.
+    /// Groups of which no node could send a copy.
     pub without_copy: Vec<GroupId>,
 }
 
 impl Missing {
-    /// Whether there are none.
+    /// Whether no group is missing.
     pub fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.without_copy.is_empty()
     }
@@ -34,7 +34,7 @@ impl Missing {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct BackupContents {
-    /// The format of the first snapshot file, whose head has that of the backup.
+    /// The format version of the first snapshot file. In that file's head, the backup's version has replaced it.
     #[prost(uint32, tag = "1")]
     pub format: u32,
     #[prost(message, repeated, tag = "2")]

@@ -51,7 +51,7 @@ pub fn check_place(file: &Path) -> Result<(), BackupError> {
 pub(super) struct Place(PathBuf);
 
 impl Place {
-    /// The place for this path. If that is a symbolic link, its target is replaced.
+    /// Resolves the path. If it is a symbolic link, the backup will replace the link's target.
     pub fn new(file: &Path) -> Self {
         Self(file.canonicalize().unwrap_or_else(|_| file.to_path_buf()))
     }
@@ -63,10 +63,10 @@ impl Place {
         part.into()
     }
 
-    /// Creates the temporary file. Only one backup at a time can have it.
+    /// Creates the temporary file. It is locked, so that only one backup at a time writes it.
     pub fn create(&self) -> io::Result<File> {
         let part = self.part();
-        // It contains all data of the cluster.
+        // Only the owner may read the file: it contains all data of the cluster.
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&part)?;
         let locked = FileExt::try_lock_exclusive(&file);

@@ -20,7 +20,7 @@ use crate::storage::StorageError;
 pub struct Backup {
     /// The first group's snapshot.
     pub first: Arc<dyn SnapshotFile>,
-    /// The groups of which the backup has no state, as far as it says so. One without any other group says nothing.
+    /// The groups that the backup lists as missing. Empty if the backup is just the first group's snapshot file.
     pub missing: Missing,
     groups: Vec<(SnapshotName, Section)>,
     path: PathBuf,
@@ -32,7 +32,7 @@ impl Backup {
         self.groups.iter().map(|(name, _)| name.group)
     }
 
-    /// Opens the snapshot of the group at this position in [`Self::groups`]; `None` behind the last one.
+    /// Opens the snapshot of the group at this position in [`Self::groups`]; `None` after the last one.
     ///
     /// # Errors
     /// The file has changed, or cannot be read.

@@ -46,7 +46,7 @@ impl Blob for Section {
         self.file.write_at(bytes, self.begin.saturating_add(offset))
     }
 
-    /// A backup is not continued after it has broken off, so nothing needs this.
+    /// Unsupported: only a receiver that resumes a file truncates it, and a backup is never resumed.
     fn truncate(&self, _: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }

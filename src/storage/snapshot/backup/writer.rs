@@ -26,12 +26,12 @@ pub struct BackupWriter {
     part: Arc<PartFile>,
     /// The snapshot files that are complete, in their order.
     files: Vec<SnapshotName>,
-    /// Their length.
+    /// The total length of these files.
     bytes: u64,
     is_published: bool,
 }
 
-/// The whole backup.
+/// A complete backup file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
     /// Its length.
@@ -53,8 +53,8 @@ impl BackupWriter {
         Ok(Self { place, part, files: Vec::new(), bytes: 0, is_published: false })
     }
 
-    /// Begins the next snapshot file: first that of the first group, and then those of the others. If the last one was
-    /// dropped before it had finished, this takes its place.
+    /// Begins the next snapshot file: first that of the first group, and then those of the others. If the previous
+    /// [`FileWriter`] was dropped before it had finished, the new file overwrites its bytes.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -73,7 +73,7 @@ impl BackupWriter {
     pub fn finish(mut self, missing: Missing) -> Result<Written, BackupError> {
         let failed = |operation, error| StorageError::snapshot(self.place.part(), operation, error);
         let mut written = Written { bytes: self.bytes, checksum: self.files.first().map_or(0, |name| name.checksum) };
-        // There can be more, of a snapshot file that has broken off.
+        // Cuts off the bytes of a snapshot file that was not finished.
         self.part.truncate(self.bytes).map_err(|error| failed("shorten", error))?;
         if self.files.len() > 1 || !missing.is_empty() {
             written = self.write_contents(missing).map_err(|error| failed("write", error))?;
@@ -108,8 +108,8 @@ impl Drop for BackupWriter {
     }
 }
 
-/// Returns the CRC-32 of a backup from those of its files, so that it need not be read again. `former` is the head of the
-/// first one, which `head` has replaced.
+/// Computes the CRC-32 of a backup from those of its files, so that the backup need not be read again. `former` is the
+/// original head of the first file, which `head` has replaced.
 fn checksum(former: &[u8], head: &[u8], files: &[SnapshotName], end: &[u8]) -> u32 {
     let mut whole = Hasher::new();
     whole.update(head);
@@ -161,7 +161,7 @@ impl FileWriter<'_> {
     }
 }
 
-/// The temporary file. Syncs wait until there is much to write, because a backup can have thousands of small files in it.
+/// The temporary file. It skips syncs until [`SYNC_BYTES`] are unsynced: a backup can hold thousands of small files.
 struct PartFile {
     file: File,
     unsynced: AtomicU64,
@@ -213,7 +213,7 @@ impl Folder for SectionFolder {
         Ok(self.section.clone())
     }
 
-    /// Nothing that is there is used again.
+    /// Finds no file, so that the receiver always starts from the beginning.
     fn open(&self, _: &str) -> io::Result<Arc<dyn Blob>> {
         Err(io::ErrorKind::NotFound.into())
     }
