@@ -6,7 +6,7 @@
 //! | [`faults`] | simulated faults, for tests |
 //! | [`options`] | the options of a node |
 //! | `start` | opens the data directory, and listens |
-//! | `node` | the driver's loop: each round handles one batch |
+//! | `node` | the driver's loop: each round handles one batch. It also publishes the status, and answers tools |
 //! | `persister` | the persist thread, which writes the log |
 //! | [`inspect`] | reports what a data directory contains, without a node |
 //! | [`recover`] | continues a cluster that has lost its majority for good, from one data directory |

@@ -47,7 +47,7 @@ use crate::transport::{self, Events, LogLimiter, Network, NetworkEvent};
 
 /// How long to wait until the network has written its last messages.
 const NETWORK_STOP: Duration = Duration::from_millis(500);
-/// How long to wait until the peers have closed their connections, after they were informed that this node closes.
+/// How long to wait until the peers have closed their connections, after this node has announced that it closes.
 const GOODBYE: Duration = Duration::from_millis(200);
 
 /// Identities of the data directories that this process has opened.
@@ -160,7 +160,7 @@ struct FirstPort {
 }
 
 impl FirstPort {
-    /// Sends the application what has been delivered.
+    /// Sends the round's completions to the application.
     fn push(&mut self) {
         self.port.completions.push(&mut self.completions);
     }
@@ -171,7 +171,7 @@ struct Incoming {
     listening: Option<Listening>,
     gate: Rc<Gate>,
     events: Events,
-    /// Received events, if a test simulates faults.
+    /// Delays or drops received events, if a test simulates faults.
     arrivals: Option<Arrivals>,
     /// Kept from round to round, to reuse the memory.
     occurred: Vec<NetworkEvent>,
@@ -265,7 +265,7 @@ impl Driver {
         }
         let clean = outcome.as_ref().is_none_or(|fatal| fatal.ended.is_some());
         self.node.finish(clean);
-        // A snapshot that cannot be read no longer matters: the node ends anyway.
+        // This fails only if a snapshot cannot be read, which no longer matters: the node ends anyway.
         let _ = self.carry_out();
         self.groups.close_all(outcome.as_ref());
         self.first.push();
@@ -455,7 +455,7 @@ impl Driver {
         let mut inbox = std::mem::take(&mut self.first.inbox);
         self.first.port.inbox.take(&mut inbox);
         // A request may depend on the applied index that its sender has seen. The index that is read here is at least
-        // that high, because the requests were taken before.
+        // that high, because the requests were taken first.
         self.node.handle_application_applied(self.first.port.cursor.applied());
         for proposal in inbox.proposals.drain(..) {
             self.node.handle_proposal(proposal);

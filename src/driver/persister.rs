@@ -45,7 +45,7 @@ struct PersisterState {
     queue: Mutex<TaskQueue>,
     work: Condvar,
     report: Mutex<Persisted>,
-    /// When the present write or maintenance of the log has begun.
+    /// When the current write or maintenance of the log began; `None` while the thread is idle.
     busy_since: Mutex<Option<Instant>>,
     driver: Arc<Notify>,
 }
@@ -95,12 +95,12 @@ impl Persister {
         std::mem::replace(&mut *report, Persisted { figures, fsyncs, ..Default::default() })
     }
 
-    /// How long the present write or maintenance of the log has lasted.
+    /// How long the current write or maintenance of the log has lasted.
     pub fn busy_for(&self) -> Duration {
         self.shared.busy_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Asks the thread to end in the way of `end`.
+    /// Asks the thread to end. Only the first request counts.
     pub fn stop(&mut self, end: PersisterEnd) {
         self.shared.queue.lock().stop.get_or_insert(end);
         self.shared.work.notify_one();

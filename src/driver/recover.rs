@@ -3,8 +3,8 @@
 //! All entries in the log count as committed, and two new ones are appended. The first enters a joint configuration in
 //! which this node is the only voter that stays, and the second leaves it. They are ordinary entries, so every node
 //! that applies them later gets the same members. They also increase the cluster's incarnation, a number from which
-//! former members that return learn that they no longer belong to it. All other groups are continued in the same way, in
-//! the same atomic write.
+//! former members that return learn that they no longer belong to it. All other groups are continued in the same way,
+//! in the same atomic write.
 
 use std::fs::{self, File};
 use std::io;
@@ -77,8 +77,8 @@ pub struct Recovery {
     /// The time of the last command in the log, by the clock of the leader that appended it, in nanoseconds since 1970;
     /// 0 if there is none.
     pub last_wall_ns: u64,
-    /// Kind and name of the groups of which this node has no current copy. They continue with an older state, or without
-    /// any.
+    /// Kind and name of the groups of which this node has no current copy. They continue with an older state, or
+    /// without any.
     pub groups_without_copy: Vec<(String, String)>,
     /// The path of the copy of the directory.
     pub copy: Option<PathBuf>,
@@ -93,7 +93,7 @@ pub fn preview(dir: &Path) -> Result<Recovery, RecoverError> {
 }
 
 /// Makes the directory's node the only member of a new incarnation of its cluster. A copy of the original directory is
-/// kept in the folder `copies`, or beside it.
+/// kept in the folder `copies`, or beside `dir` if that is `None`.
 ///
 /// # Errors
 /// The directory cannot be recovered. Nothing has changed.
@@ -104,7 +104,7 @@ pub fn recover(dir: &Path, copies: Option<&Path>) -> Result<Recovery, RecoverErr
     Ok(recovery)
 }
 
-/// Opens a directory. Returns the batch to write there, and what it will do.
+/// Opens a directory. Returns its log, the batch that recovers it, and a description of the recovery.
 fn prepare(dir: &Path) -> Result<(Opened, WriteBatch, Recovery), RecoverError> {
     // `open` would create a log if there is none.
     if !dir.join("log").is_dir() {
@@ -152,7 +152,7 @@ fn apply_all(
     Ok((state, replicated))
 }
 
-/// Returns the batch to write to an open log, and what it will do.
+/// Returns the batch that recovers an open log, and a description of the recovery.
 pub(crate) fn draft(dir: &Path, opened: &Opened, wall_ns: u64) -> Result<(WriteBatch, Recovery), RecoverError> {
     let Whole { record, mut state, replicated } = go_through(dir, opened)?;
     let (id, commit) = (record.id, state.hard_state.commit);
@@ -219,8 +219,8 @@ fn entries(
         let member = Member { identity: record.identity, ..Member::default() };
         Change::AddLearner { id: record.id, member }
     });
-    // Commands of nodes that are not members are skipped. So that is a command of a member, which it removes, in a start
-    // that comes after all others.
+    // Replicas skip commands of nodes that are not members (rule S3). If this node is not a member of the group, the
+    // command's origin is therefore a member that the command removes, with a boot number above all real ones.
     let is_stranger = joins.is_some() && !known.contains_key(&record.id);
     let stranger = known.keys().next().filter(|_| is_stranger);
     let (origin, boot) = stranger.map_or((record.id, record.boot), |member| (*member, u64::MAX >> 8));
@@ -232,7 +232,8 @@ fn entries(
     let mut members = replicated.membership.clone();
     let mut conf = replicated.conf_state.clone();
     if !conf.voters_outgoing.is_empty() {
-        // The first entry leaves an unfinished joint configuration. What follows is the state after it.
+        // The first entry leaves an unfinished joint configuration. The recovery is planned on the state after that
+        // entry.
         changes.push(leave.clone());
         conf.learners.append(&mut conf.learners_next);
         conf.voters_outgoing.clear();
@@ -253,7 +254,7 @@ fn entries(
     Ok(GroupWrite { group, entries, hard_state: Some(hard_state), ..GroupWrite::default() })
 }
 
-/// The command for these changes, from this node, start and sequence number.
+/// The command for these changes. `from` is its origin: node id, boot number and sequence number.
 fn command_of(changes: &[Change], from: (NodeId, u64, u64), replicated: &Replicated, wall_ns: u64) -> Command {
     let mut command = Command::of(CommandKind::Membership, &encode_changes(changes, false));
     command.set_origin(from.0, from.1, from.2);
@@ -262,8 +263,9 @@ fn command_of(changes: &[Change], from: (NodeId, u64, u64), replicated: &Replica
     command
 }
 
-/// Counts further recoveries in a group that begins anew. So its fencing tokens are above all that its lost replicas have
-/// given, which were part of at most as many recoveries as the first group (rule M4).
+/// Appends `times` more recoveries to a group that begins with an empty log. A fencing token contains the number of
+/// recoveries, and the group's lost replicas had seen at most as many as the first group. So the new tokens are higher
+/// than all of theirs (rule M4).
 fn repeat_recovery(write: &mut GroupWrite, record: &NodeRecord, replicated: &Replicated, times: u64, wall_ns: u64) {
     let Some(last) = write.entries.last().cloned() else { return };
     let recovery = [Change::Follow(replicated.membership.placement), Change::Recover(record.id)];
@@ -295,7 +297,7 @@ fn last_wall_ns(reader: &dyn LogReader, state: &GroupState) -> Result<u64, Stora
     Ok(0)
 }
 
-/// Copies the directory to a new one in the folder `copies`, or beside it. The copy is durable when this returns.
+/// Copies the directory to a new one in the folder `copies`, or beside `dir`. The copy is durable when this returns.
 fn keep_copy(dir: &Path, copies: Option<&Path>) -> Result<PathBuf, RecoverError> {
     let own = dir.canonicalize().unwrap_or_else(|_| dir.to_path_buf());
     let mut name = match copies {

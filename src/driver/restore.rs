@@ -1,8 +1,8 @@
 //! `aioraft restore`: starts a new cluster with the state in a backup (rules M1, M4).
 //!
 //! For each group, the directory gets one snapshot, with the application's state from the backup and a new state of the
-//! engine, and an empty log after it ([`anew`]). The new cluster has one founder, with a new identity. So it refuses nodes
-//! of the former cluster, which have other founders, and does not know the sessions of that cluster's clients.
+//! engine, and an empty log after it ([`anew`]). The new cluster has one founder, with a new identity. So it refuses
+//! nodes of the former cluster, which have other founders, and does not know the sessions of that cluster's clients.
 
 mod anew;
 mod groups;
@@ -99,7 +99,7 @@ pub struct Founder {
 pub struct Restored {
     /// The index of the backup.
     pub index: u64,
-    /// The first entry of the new cluster follows this index.
+    /// The log of the new cluster begins after this index.
     pub begin: u64,
     /// The members of the former cluster.
     pub former: Vec<NodeId>,

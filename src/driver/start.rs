@@ -200,7 +200,8 @@ pub fn resume(options: &NodeOptions, opened: Opened, drawn: &StartNonces) -> Res
     let settings = settings(options, &record, drawn);
     let opening = Opening { group: FIRST_GROUP, state, snapshot, durable: options.durable_applied, is_fresh };
     let engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
-    // raft-rs would say the same for each of thousands of groups, such as that a majority is out of reach.
+    // The other groups get no logger: raft-rs would repeat a message, such as that a majority is out of reach, for each
+    // of thousands of groups.
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let groups = GroupReplicas::new(GroupStore { settings, reader, logger, stored });
     let advertise = options.advertise.clone().or_else(|| options.members.get(&options.id).cloned());
@@ -213,8 +214,8 @@ pub fn resume(options: &NodeOptions, opened: Opened, drawn: &StartNonces) -> Res
     Ok(Resumed { engine, groups, writer, snapshots, members: Rc::new(RefCell::new(members)) })
 }
 
-/// Checks the configured members. They only matter until the cluster is formed; then the log contains the members. A
-/// list that a node has stored while the cluster formed is final.
+/// Checks the configured members. They only matter until the cluster is formed; then the log contains the members. Once
+/// a node has stored the founders, the configured ids must match them.
 fn check_members(options: &NodeOptions, stage: &FormationStage) -> Result<(), StartError> {
     let FormationStage::Prepared(identities) = stage else { return Ok(()) };
     if identities.keys().eq(options.members.keys()) {

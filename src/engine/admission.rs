@@ -30,7 +30,7 @@ pub enum Refused {
     /// raft-rs uses this type only inside a node, or nodes send it in other frames.
     #[error("a message of this type never comes from the network")]
     Type,
-    /// A field that this type of message cannot have.
+    /// A field has a value that this type of message cannot have.
     #[error("a field has a value that its type of message cannot have")]
     Field,
     /// It requires entries that this node has acknowledged and does not have.
@@ -49,7 +49,8 @@ pub enum Refused {
     /// A rejection that came after a later acknowledgement (raft-rs #555).
     #[error("it is older than an acknowledgement of the same peer")]
     Stale,
-    /// A request to campaign while raft-rs cannot. Its sender gives up after an election timeout.
+    /// A request to campaign (`MsgTimeoutNow`) while raft-rs cannot campaign. Its sender gives up after an election
+    /// timeout.
     #[error("this node is installing a snapshot, or its log is not durable yet")]
     Installing,
     /// A read request to a former leader. Its sender repeats it.
@@ -97,8 +98,8 @@ pub fn admit_snapshot<S: Storage>(
     Ok(())
 }
 
-/// Messages that this node accepts from a peer that it does not know as a member. It may have yet to apply the change
-/// that added the peer, and may need the peer's vote or entries for that (Raft thesis 4.1).
+/// Messages that this node accepts from a peer that it does not know as a member. This node may have yet to apply the
+/// change that added the peer, and may need the peer's vote or entries for that (Raft thesis 4.1).
 fn is_accepted_from_unknown(kind: MessageType) -> bool {
     use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgTimeoutNow};
     matches!(kind, MsgAppend | MsgHeartbeat | MsgRequestVote | MsgRequestPreVote | MsgTimeoutNow)
@@ -179,8 +180,8 @@ pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> R
             if reader_of(message) != Some(from) {
                 return Err(Refused::Field);
             }
-            // raft-rs would forward it to the leader with `from` as its sender, and the leader would refuse it. A leader
-            // without a vote may have been replaced without knowing it (rule M2).
+            // raft-rs would forward it to the leader with `from` as its sender, and the leader would refuse it. A
+            // leader without a vote may have been replaced without knowing it (rule M2).
             if raft.state != StateRole::Leader || !raft.prs().conf().voters().contains(raft.id) {
                 return Err(Refused::NotLeader);
             }

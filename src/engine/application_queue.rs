@@ -1,6 +1,7 @@
 //! Entries that the engine has applied and the application has not (rules C1, C5).
 //!
-//! The newest commands are kept in memory up to a number of bytes; beyond that, they are read again from the log.
+//! The next commands for the application are kept in memory (`fresh`), up to a number of bytes. Later ones are read
+//! again from the log.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,13 +17,13 @@ use crate::storage::snapshot::SnapshotName;
 pub enum HandOut {
     /// Apply these.
     Apply(AppliedBatch),
-    /// Take a snapshot of its state before it applies more.
+    /// Take a snapshot before applying more.
     Capture(Marker),
-    /// Replace its state by this snapshot.
+    /// Replace the application's state by this snapshot.
     Restore(SnapshotName),
 }
 
-/// A place in the application's queue at which a snapshot is taken.
+/// The point in the application's queue at which a snapshot is taken.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Marker {
     /// Index of the last entry before it.
@@ -43,7 +44,7 @@ pub struct AppliedBatch {
     pub entries: Vec<Applied>,
     /// After this batch, the application has applied everything through this index.
     pub through: u64,
-    /// The memory that they take.
+    /// The memory that the commands take.
     pub bytes: usize,
 }
 
@@ -57,7 +58,7 @@ pub struct ApplicationQueue {
     pub applied: u64,
     /// Replicated time at which the application has something to do; `u64::MAX` for none.
     pub alarm_ns: u64,
-    /// It has been handed everything through this index.
+    /// The application has been handed everything through this index.
     handed: u64,
     fresh: VecDeque<Applied>,
     /// Every entry after `handed` through this index is in `fresh`, or not for the application.
@@ -105,8 +106,8 @@ impl ApplicationQueue {
         self.restore = Restore::Now(name);
     }
 
-    /// A new application takes the place of the last one, whose calls have ended. It begins at the log's start, after
-    /// `index`, or with this snapshot. If a snapshot is due, the new application takes it.
+    /// A new application replaces the last one, whose calls have ended. It begins with `snapshot`, or else at the start
+    /// of the log, after `index`. If a snapshot is due, the new application takes it.
     pub fn restart(&mut self, index: u64, snapshot: Option<SnapshotName>) {
         self.fresh.clear();
         self.tokens.clear();
@@ -149,8 +150,8 @@ impl ApplicationQueue {
         }
     }
 
-    /// Whether the application is ahead of the engine, which has applied entries through `index`. With durable state,
-    /// it can be after a restart (rule D2). No snapshot of `index` can be taken then.
+    /// Whether the application is ahead of the engine, which has applied entries through `index`. An application with
+    /// durable state can be ahead after a restart (rule D2). No snapshot of `index` can be taken then.
     pub fn is_ahead_of(&self, index: u64) -> bool {
         self.handed > index
     }
@@ -182,7 +183,7 @@ impl ApplicationQueue {
 
     pub fn push(&mut self, applied: Applied) {
         let index = applied.index;
-        // The application's durable state contains it (rule D2).
+        // The application's durable state contains this entry already (rule D2).
         if index <= self.handed {
             return;
         }

@@ -23,7 +23,7 @@ use crate::storage::snapshot::SnapshotName;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
     pub id: NodeId,
-    /// Counts its starts.
+    /// The number of the start (rule S2).
     pub boot: u64,
     /// Random number of the start: two copies of one data directory differ in it.
     pub nonce: u64,
@@ -38,9 +38,9 @@ pub struct Applier {
     pub queue: ApplicationQueue,
     /// Bytes of all commands that this start has applied.
     pub applied_bytes: u64,
-    /// How many these are.
+    /// The number of these commands.
     pub applied_commands: u64,
-    /// Commands that this start skipped because they were applied before.
+    /// Commands that this start skipped: most were applied before, and the others were refused.
     pub duplicates: u64,
 }
 
@@ -122,7 +122,7 @@ impl Applier {
         self.state.skipped.drain(..live);
     }
 
-    /// Carries out an admitted command about locks and timers.
+    /// Carries out a command about locks and timers that [`Self::admit`] has accepted.
     pub fn coordinate(
         &mut self,
         index: u64,
@@ -144,7 +144,7 @@ impl Applier {
         Some(self.state.coordination.answer_again(owner, &action, self.state.timestamp_ns))
     }
 
-    /// Carries out an admitted command about clients' sessions. Returns the id of a new session, otherwise 0.
+    /// Carries out an accepted command about clients' sessions. Returns the id of a new session, otherwise 0.
     pub fn apply_session(&mut self, index: u64, command: &Command) -> Result<(NodeId, Vec<CoordinationEvent>), Fault> {
         let action = clients::SessionAction::decode(command.payload());
         let position = self.position(index);
@@ -163,8 +163,8 @@ impl Applier {
         })
     }
 
-    /// Carries out an admitted command about groups. Returns the id of the group that it creates or removes, 0 if there is
-    /// none or there are too many, and the changed groups. `voters` are those of this group.
+    /// Carries out an accepted command about groups. Returns the id of the group that it creates or removes (0 if there
+    /// is none, or there are too many groups), and the changed groups. `voters` are those of the first group.
     pub fn apply_group(
         &mut self,
         index: u64,
@@ -325,7 +325,7 @@ impl Applier {
     }
 }
 
-/// The members that can have replicas of groups which are only on some: voters that stay.
+/// The members on which a group's replicas can be placed: the voters that are not leaving the cluster.
 fn eligible(membership: &Membership, voters: &[NodeId]) -> BTreeSet<NodeId> {
     let stays = |id: &&NodeId| membership.members.get(id).is_some_and(|member| member.leaves_since == 0);
     voters.iter().filter(stays).copied().collect()

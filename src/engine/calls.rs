@@ -100,7 +100,8 @@ impl<T> WaitingCalls<T> {
     }
 }
 
-/// A change of the members that has entered its joint configuration. Its call ends when the cluster leaves that.
+/// A change of the members that has entered its joint configuration. Its call ends when the cluster leaves that
+/// configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JointChange {
     pub index: u64,
@@ -154,7 +155,7 @@ impl Calls {
         numbered.min(rare).min(self.application.next_deadline_ns)
     }
 
-    /// Whether calls with a deadline are pending, besides this number of proposals.
+    /// Whether calls are pending, not counting this number of proposals, transfers of leadership, and waits for locks.
     pub fn are_pending_beside(&self, proposals: usize) -> bool {
         let rare = [self.snapshots.is_empty(), self.changes.is_empty(), self.application.is_empty()];
         self.proposals.len() > proposals || !self.reads.is_empty() || rare.contains(&false)
@@ -166,7 +167,7 @@ impl Calls {
         self.application.calls.shrink_to_fit();
     }
 
-    /// Ends all: the node closes.
+    /// Fails all calls, because the node closes.
     pub fn close(&mut self, failed: &mut impl FnMut(Token, Failure)) {
         self.proposals.close(failed);
         self.reads.close(failed);

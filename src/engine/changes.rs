@@ -1,8 +1,8 @@
 //! Changes of the members that wait until the leader can append them.
 //!
 //! A leader appends one at a time. A learner must have caught up before it gets a vote, and a leader that is removed
-//! transfers leadership first, so that its successor appends the change. When the leader changes, the origins of
-//! waiting changes send them again; a second copy has no effect.
+//! transfers leadership first, so that its successor appends the change. When the leader changes, the nodes that
+//! proposed the waiting changes (their origins) send them again; a second copy has no effect.
 
 use std::collections::BTreeMap;
 
@@ -26,11 +26,11 @@ pub struct Held {
 /// The leader does not reach a majority of the voters that there would be after a change.
 #[derive(Clone, Debug)]
 pub struct MajorityOutOfReach {
-    /// Number of present voters that it reaches.
+    /// The number of current voters that the leader reaches.
     pub reached: usize,
     /// A sentence for the caller, with the numbers.
     pub reason: String,
-    /// For how many ticks the change had waited when this began.
+    /// For how many ticks the change had waited when the majority was first out of reach.
     since: u64,
 }
 
@@ -55,7 +55,7 @@ pub struct Changes {
     election_ticks: u64,
     /// For how many ticks this node has led while it is losing, or has lost, its vote.
     outgoing_ticks: u64,
-    /// For how many ticks it has led a joint configuration.
+    /// For how many ticks this node has led a joint configuration.
     joint_ticks: u64,
 }
 
@@ -121,7 +121,8 @@ impl Changes {
         self.joint_ticks > self.election_ticks
     }
 
-    /// Takes out changes of other nodes that have waited for two election timeouts: their origins get the reason.
+    /// Takes out the changes of other nodes that have waited for two election timeouts, so that the leader can send
+    /// their origins the reason.
     pub fn take_long_held(&mut self, me: NodeId) -> Vec<Header> {
         let long = 2 * self.election_ticks;
         self.take(|ticks, header| header.origin != me && ticks > long)

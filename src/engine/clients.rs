@@ -19,7 +19,7 @@ use crate::mutants::{self, Mutant};
 /// Distinguishes ids of sessions from those of nodes: both can own claims ([`super::coordination`]).
 pub const CLIENT_BIT: NodeId = 1 << 63;
 
-/// The most sessions. All replicas must use the same limit.
+/// The maximum number of sessions. All replicas must use the same limit.
 pub const CLIENTS_MAX: usize = 1 << 16;
 
 /// A command of a member about its clients.
@@ -53,7 +53,7 @@ struct WireSessionAction {
 }
 
 impl SessionAction {
-    /// Encodes it for a command's payload.
+    /// Encodes the action as a command's payload.
     pub fn encode(&self) -> Vec<u8> {
         let (verb, ttl_ns, clients) = match self {
             Self::Open { ttl_ns } => (1, *ttl_ns, Vec::new()),
@@ -118,7 +118,7 @@ impl ClientSession {
 }
 
 impl ClientSessions {
-    /// Opens a session. `token` is unique to its entry. `None` if there are too many.
+    /// Opens a session, and returns its id; `None` if there are too many. `token` is unique to the entry that opens it.
     pub fn open(&mut self, token: u64, ttl_ns: u64, now_ns: u64) -> Option<NodeId> {
         if self.sessions.len() >= CLIENTS_MAX {
             return None;
@@ -181,7 +181,7 @@ impl ClientSessions {
         self.sessions.get(&client).map(|client| client.session.floor())
     }
 
-    /// Each session, and the replicated time at which a member last reported its client as connected.
+    /// Each session, and the replicated time of its last command or renewal.
     pub fn renewed(&self) -> impl Iterator<Item = (NodeId, u64)> + '_ {
         self.sessions.iter().map(|(id, client)| (*id, client.renewed_ns))
     }
@@ -191,12 +191,12 @@ impl ClientSessions {
         self.sessions.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no sessions.
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 
-    /// Encodes it for a snapshot.
+    /// Encodes the sessions for a snapshot.
     pub fn stored(&self) -> Vec<StoredClient> {
         let stored = self.sessions.iter().map(|(id, client)| {
             let ClientSession { session, ttl_ns, renewed_ns } = client;

@@ -21,7 +21,7 @@ pub struct CommitBroadcast {
     id: NodeId,
     /// The commit index that was sent last.
     sent: u64,
-    /// Later entries that contain commands of other nodes.
+    /// The range of entries after `sent` that contains commands of other nodes.
     forwarded: Option<RangeInclusive<u64>>,
     due_ns: u64,
 }

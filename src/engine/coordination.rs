@@ -5,8 +5,9 @@
 //! as there is room for another holder. A claim belongs to one start of a node, or to a client. It expires if its owner
 //! does not renew it for its time to live, in replicated time: at the same entry on every replica.
 //!
-//! Each holder has a fencing token, which is higher than those of all earlier holders. The protected resource should
-//! refuse lower ones: the process of a former holder may be suspended, and act as a holder when it continues.
+//! Each holder has a fencing token, which is higher than those of all earlier holders. Holders that get a name at the
+//! same entry share a token. The protected resource should refuse lower ones: the process of a former holder may be
+//! suspended, and act as a holder when it continues.
 
 mod stored;
 #[cfg(test)]
@@ -51,7 +52,7 @@ pub enum CoordinationAction {
         /// Id of the claim.
         claim: ClaimId,
     },
-    /// Renew all claims of their owner, which sends this.
+    /// Renew all claims of the sender.
     Renew,
     /// Claim the tick that is due at `at_ns`, for the name that `claim` holds.
     Tick {
@@ -86,7 +87,7 @@ pub struct Tick {
     pub is_done: bool,
 }
 
-/// The answer to an [`CoordinationAction`].
+/// The answer to a [`CoordinationAction`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClaimAnswer {
     /// Done.
@@ -140,7 +141,7 @@ pub struct HeldClaim {
     pub note: String,
 }
 
-/// A place in the log.
+/// A position in the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogPosition {
     /// Index of the entry.
@@ -152,7 +153,7 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// A number that is unique to this place, also after a recovery, and only grows.
+    /// A number that is unique to this position, also after a recovery, and only grows.
     pub fn token(self) -> u64 {
         (self.recoveries << INDEX_BITS) | self.index
     }
@@ -189,7 +190,7 @@ struct Name {
     /// How long its tick is remembered after the last claim; 0 for ever. Replicas of an older build keep it for ever,
     /// but the next tick of the name is later than any before, so all replicas agree again from there on.
     keep_ns: u64,
-    /// Replicated time at which it is dropped; 0 while there are claims, or for never.
+    /// Replicated time at which the name is dropped; 0 while it has claims, or if it is kept for ever.
     fades_ns: u64,
 }
 
@@ -245,13 +246,13 @@ impl Owner {
         Some(claim)
     }
 
-    /// Replicated time at which its first claim expires.
+    /// Replicated time at which the owner's first claim expires.
     fn lapses_ns(&self) -> u64 {
         self.ttls.first_key_value().map_or(u64::MAX, |(ttl_ns, _)| self.renewed_ns.saturating_add(*ttl_ns))
     }
 }
 
-/// Changes by one entry.
+/// The changes that one entry makes.
 #[derive(Default)]
 struct Changes {
     /// Names that may have room for another holder.
@@ -260,7 +261,7 @@ struct Changes {
 }
 
 impl Coordination {
-    /// Applies `action` of the origin of `header`. It must not have been applied before.
+    /// Applies `action` for the owner `header.origin`. The command must not have been applied before.
     pub fn apply(
         &mut self,
         position: LogPosition,
@@ -280,7 +281,7 @@ impl Coordination {
         };
         let answer = self.act(position, header, action, &mut changes);
         self.move_up(position, &mut changes);
-        // It may hold at once: `move_up` decides that.
+        // A new claim may hold at once: `move_up` has decided that.
         (acquired.map_or(answer, |claim| self.answer_now(owner, claim)), changes.events)
     }
 

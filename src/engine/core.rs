@@ -71,11 +71,11 @@ struct Writes {
 /// What the node has reported of the peers.
 #[derive(Debug, Default)]
 struct Peers {
-    /// The connected ones.
+    /// The connected peers.
     pub routes: BTreeSet<NodeId>,
-    /// The longest command that each of them accepts as the leader, if it has reported that.
+    /// The longest command that each peer accepts as the leader, if it has reported that.
     pub entry_limits: BTreeMap<NodeId, u64>,
-    /// Commands that they have forwarded since the last poll.
+    /// Commands that peers have forwarded since the last poll.
     pub forwarded: Vec<Command>,
     /// Members that have left all other groups.
     pub departed: BTreeSet<NodeId>,
@@ -144,7 +144,7 @@ impl Engine {
         Ok(std::mem::take(&mut self.effects))
     }
 
-    /// The number of this engine's group.
+    /// The id of this engine's group.
     pub fn group(&self) -> GroupId {
         self.raw.store().group()
     }
@@ -264,7 +264,7 @@ impl Engine {
                     })?;
                     self.skipped(index, &header, verdict);
                 }
-                // An empty one must be applied too: it leaves a joint configuration.
+                // An empty conf change must be applied too: it leaves a joint configuration.
                 Some(EntryType::EntryConfChangeV2) => self.apply_conf_change(&entry)?,
                 Some(EntryType::EntryConfChange) => {
                     return Err(Fault::Unknown { what: "a membership change of the first kind", index });
@@ -332,7 +332,8 @@ impl Engine {
         }
     }
 
-    /// A message to this peer could not be sent. raft-rs sends it no more entries until it has answered a probe.
+    /// A message to this peer could not be sent. raft-rs sends the peer no more entries until the peer has answered a
+    /// probe.
     pub fn handle_unreachable(&mut self, peer: NodeId) {
         self.raw.report_unreachable(peer);
     }

@@ -1,8 +1,9 @@
 //! Election timeouts, drawn from a seed so that a simulated run can be replayed.
 //!
 //! raft-rs itself draws them from the thread's random source. Here it is configured to draw from an almost endless
-//! range. So a timeout of more than twice the election timeout is a new draw of raft-rs, and is replaced. raft-rs reads
-//! the timeout only in a tick. A draw that is in the right range by chance (once in 2^50) is as good as any other.
+//! range. So a value of at least twice the election timeout shows that raft-rs has drawn again, and is replaced by a
+//! draw from the seed. raft-rs reads the timeout only in a tick. A draw that is in the right range by chance (once in
+//! 2^50) is as good as any other.
 
 use fastrand::Rng;
 use raft::{Raft, Storage};

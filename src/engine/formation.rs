@@ -12,9 +12,9 @@
 //! and commit entries. If B's disk is then wiped, C, which had only connected to A before, could form a cluster with
 //! the new B, and outvote A.
 //!
-//! The log contains later members ([`super::membership`]). Such a node is formed when a formed peer knows its identity
-//! as that of a member. From then on, the membership decides which nodes can connect. The founders' set still
-//! identifies the cluster.
+//! Members that are added later are in the log ([`super::membership`]). Such a member is formed when a formed peer
+//! knows its identity as that of a member. From then on, the membership decides which nodes can connect. The founders'
+//! set still identifies the cluster.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub enum FormationStage {
     /// The node has yet to connect to some founders.
     #[default]
     Unformed,
-    /// It has connected to all, and has stored this set, which is final.
+    /// The node has connected to all founders, and has stored this set, which is final.
     Prepared(Identities),
     /// All founders have stored this set.
     Formed(Identities),
@@ -49,7 +49,7 @@ impl FormationStage {
         }
     }
 
-    /// Encodes it for the network or the disk: a number for the stage, and the stored set.
+    /// Encodes the stage for the network or the disk, as a number and the stored set.
     pub fn encode(&self) -> (u32, BTreeMap<NodeId, Vec<u8>>) {
         let number = match self {
             FormationStage::Unformed => 0,
@@ -116,7 +116,7 @@ impl Report {
         Self { identity, members, stage, membership, votes: true }
     }
 
-    /// Encodes it for the network.
+    /// Encodes the report for the network.
     pub fn encode(&self) -> Vec<u8> {
         let (stage, identities) = self.stage.encode();
         let report = WireReport {
@@ -164,7 +164,7 @@ pub enum Mismatch {
          directory and start it as a new member"
     )]
     Superseded(NodeId),
-    /// The two were started with different members.
+    /// The two nodes were started with different members.
     #[error(
         "the nodes were started with different members: here [{here}], there [{there}]; start all with the same list"
     )]
@@ -180,7 +180,7 @@ pub enum Mismatch {
          node in memory (data_dir=None), cannot come back under its old id: have it join with a new one"
     )]
     Identity(NodeId),
-    /// The two have stored different sets of identities.
+    /// The two nodes have stored different sets of identities.
     #[error(
         "the two nodes belong to clusters that were formed apart: one of the data directories is from elsewhere, or from \
          before the cluster was restored from a backup; remove that one, and start its node as a new member"
@@ -204,7 +204,7 @@ pub struct Formation {
     id: NodeId,
     identity: Identity,
     members: BTreeMap<NodeId, String>,
-    /// The same as text.
+    /// `members` as text.
     listed: String,
     stage: FormationStage,
     /// The members of a formed cluster.
@@ -390,15 +390,16 @@ impl Formation {
         }
     }
 
-    /// Takes in a peer's report. Returns the next stage, if there is one. When that is durable, [`Self::stored`] makes
-    /// it this node's stage, and only then is it sent to peers.
+    /// Takes in a peer's report. Returns the next stage, if there is one. When that stage is durable, [`Self::stored`]
+    /// makes it this node's stage, and only then is it sent to peers.
     pub fn handle_report(&mut self, peer: NodeId, report: Report) -> Result<Option<FormationStage>, Mismatch> {
         self.check(peer, &report)?;
         self.reports.insert(peer, report);
         Ok(self.next_stage())
     }
 
-    /// The connection to a peer has ended. If it has stored nothing, it may return with another data directory.
+    /// The connection to a peer has ended. If the peer has stored no set of identities, it may return with another data
+    /// directory.
     pub fn forget(&mut self, peer: NodeId) {
         if self.reports.get(&peer).is_some_and(|report| report.stage == FormationStage::Unformed) {
             self.reports.remove(&peer);

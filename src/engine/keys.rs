@@ -2,7 +2,7 @@
 //!
 //! Sessions ([`super::session`]) recognise commands that a node itself sends again. But an application that repeats a
 //! call, because the answer was lost or the process restarted, makes a new command, perhaps at another node. Only a key
-//! that it gives both commands shows that they are the same.
+//! that the application gives to both commands shows that they are the same.
 //!
 //! Keys expire in replicated time, so every replica forgets a key at the same entry.
 
@@ -13,10 +13,10 @@ use prost::Message;
 
 use super::command::Key;
 
-/// The most keys. All replicas must use the same limit.
+/// The maximum number of keys. All replicas must use the same limit.
 pub const KEYS_MAX: usize = 1 << 20;
 
-/// The most keys in a [`Part`].
+/// The maximum number of keys in a [`Part`].
 const PART: usize = 1 << 15;
 
 /// All keys that are remembered. A snapshot shares their parts with the current state instead of copying them.
@@ -34,7 +34,7 @@ struct Part {
     kind: u32,
     /// The replicated time at which each key is forgotten, by digest.
     ends_ns: BTreeMap<u128, u64>,
-    /// When the last one is forgotten.
+    /// When the last key is forgotten.
     until_ns: u64,
 }
 
@@ -55,11 +55,11 @@ impl Keys {
     pub fn lapse(&mut self, now_ns: u64) {
         if now_ns >= self.earliest_expiry_ns && !self.parts.is_empty() {
             self.parts.retain(|part| part.until_ns > now_ns);
-            self.look_ahead();
+            self.update_earliest_expiry();
         }
     }
 
-    fn look_ahead(&mut self) {
+    fn update_earliest_expiry(&mut self) {
         self.earliest_expiry_ns = self.parts.iter().map(|part| part.until_ns).min().unwrap_or(0);
     }
 
@@ -68,7 +68,7 @@ impl Keys {
         self.parts.iter().any(|part| part.ends_ns.get(&key.digest).is_some_and(|end_ns| *end_ns > now_ns))
     }
 
-    /// Whether no more can be remembered.
+    /// Whether there is no room for another key.
     pub fn are_full(&self) -> bool {
         self.len() >= KEYS_MAX
     }
@@ -85,7 +85,7 @@ impl Keys {
         let end_ns = now_ns.saturating_add(key.ttl_ns);
         part.until_ns = part.until_ns.max(end_ns);
         part.ends_ns.insert(key.digest, end_ns);
-        self.look_ahead();
+        self.update_earliest_expiry();
     }
 
     /// Number of keys, including expired ones in parts that are not dropped yet.
@@ -93,12 +93,12 @@ impl Keys {
         self.parts.iter().map(|part| part.ends_ns.len()).sum()
     }
 
-    /// Whether there are none.
+    /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }
 
-    /// Encodes it for a snapshot.
+    /// Encodes the keys for a snapshot.
     pub fn stored(&self) -> Vec<StoredKeys> {
         let stored = self.parts.iter().map(|part| StoredKeys {
             digests: part.ends_ns.keys().flat_map(|digest| digest.to_le_bytes()).collect(),
@@ -120,11 +120,11 @@ impl Keys {
             let ends_ns = digests.zip(ends_ns).collect::<BTreeMap<_, _>>();
             keys.parts.push(Arc::new(Part { kind, ends_ns, until_ns }));
         }
-        keys.look_ahead();
+        keys.update_earliest_expiry();
         (keys.len() <= KEYS_MAX).then_some(keys)
     }
 
-    /// A digest of all of it.
+    /// A digest of all keys.
     #[cfg(feature = "sim")]
     pub fn digest(&self) -> u64 {
         use super::core::fold;

@@ -7,8 +7,8 @@ use super::commit_broadcast::CommitBroadcast;
 use super::time::Stamper;
 use super::{EngineSettings, NodeId};
 
-/// Begins empty with each leadership. When that ends, nodes send their commands that were not appended to the next
-/// leader.
+/// A leader's state, which begins empty in each term. When the leader changes, each node sends the next leader its
+/// commands that were not appended.
 #[derive(Debug)]
 pub struct LeaderState {
     pub stamper: Stamper,
@@ -18,7 +18,7 @@ pub struct LeaderState {
     pub waiting_for_room: BTreeMap<NodeId, u64>,
     /// Changes of the members that wait for their turn.
     pub changes: Changes,
-    /// The commit index that the followers were sent.
+    /// Sends the commit index to the followers.
     pub broadcast: CommitBroadcast,
     /// The index of the last command about groups that was appended.
     pub last_group_index: u64,

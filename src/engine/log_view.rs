@@ -44,8 +44,8 @@ pub struct LogView {
     pub cache: EntryCache,
     /// The snapshot for followers that need entries which were compacted, with its voters and learners.
     pub snapshot: Option<(SnapshotName, ConfState)>,
-    /// Whether a new member gets the snapshot, if there is one, also if the log still has all entries. Its program may not
-    /// know the commands from before the snapshot any more.
+    /// Whether a new member gets the snapshot even if the log still has all entries. The member's program may not know
+    /// the commands from before the snapshot any more.
     pub begins_with_snapshot: bool,
     /// A follower needs a newer snapshot.
     pub snapshot_wanted: Cell<bool>,
@@ -176,8 +176,8 @@ impl Storage for LogView {
         })?;
         // raft-rs reads without a limit in one case only: all committed entries that are not applied, to find changes
         // of the members, because it must not campaign before they are applied (`hup`, `maybe_commit_by_vote`). That
-        // can be the whole log. If it is longer than the limit here, raft-rs gets an invented change, and does not campaign
-        // yet.
+        // can be the whole log. If these entries exceed `LOOKED_THROUGH_BYTES`, raft-rs gets an invented change
+        // instead, and does not campaign yet.
         if max_bytes.is_none() && (entries.len() as u64) < high - low {
             let change = Entry { entry_type: EntryType::EntryConfChangeV2 as i32, index: low, ..Default::default() };
             return Ok(vec![change]);

@@ -16,14 +16,14 @@ use crate::mutants::{self, Mutant};
 
 /// The most bytes of a member's address.
 pub const ADDRESS_BYTES_MAX: usize = 255;
-/// Ids that are left out after a recovery: lost entries may have given them to nodes that still run.
+/// How many ids are skipped after a recovery: lost entries may have given them to nodes that still run.
 pub const LOST_IDS: u64 = 64;
 
 /// The most bytes of a member's metadata, keys and values together.
 pub const METADATA_BYTES_MAX: usize = 4096;
-/// The most members. Each additional voter makes every commit more expensive.
+/// The maximum number of members. Each additional voter makes every commit more expensive.
 pub const MEMBERS_MAX: usize = 64;
-/// The most changes in one call.
+/// The maximum number of changes in one call.
 pub const CHANGES_MAX: usize = 32;
 
 /// The upper half of a cluster's incarnation counts recoveries, the lower half removals (rule M3).
@@ -43,9 +43,9 @@ pub struct Member {
     pub metadata: Metadata,
     /// It has joined by itself, and gets a vote when it has caught up. A later change of its vote clears this.
     pub seeks_vote: bool,
-    /// Index of the entry since which it leaves all other groups, before it is removed; 0 if it stays.
+    /// Index of the entry at which the member began to leave all other groups, before its removal; 0 if it stays.
     pub leaves_since: u64,
-    /// It has no replica of this group, but had one, and may get one again. So its session stays.
+    /// The member had a replica of this group, has none now, and may get one again. So its session stays.
     pub is_former: bool,
 }
 
@@ -65,7 +65,7 @@ pub enum Change {
     Demote(NodeId),
     /// A member leaves for good; its id is never used again.
     Remove(NodeId),
-    /// Details of a member change. Those that are not given stay.
+    /// Changes the details of a member. Those that are not given stay.
     Update {
         /// The member.
         id: NodeId,
@@ -83,8 +83,8 @@ pub enum Change {
     /// A member has no replica of this group any more, and may get one again. Only for groups with a
     /// [`Placement`](super::group_table::Placement).
     Withdraw(NodeId),
-    /// The other changes of this call concern another group than the first one, and follow this version of its placement.
-    /// They are invalid after changes that follow a newer one.
+    /// The other changes of this call are for a group other than the first one, and implement this version of its
+    /// placement. They are invalid once the group has applied changes for a newer version.
     Follow(u64),
 }
 
@@ -147,8 +147,8 @@ pub fn is_guarded(bytes: &[u8]) -> bool {
     WireChanges::decode(bytes).is_ok_and(|wire| wire.is_guarded)
 }
 
-/// Encodes the changes of one call for a command. The leader refuses guarded ones if it could not reach a majority of the
-/// new voters.
+/// Encodes the changes of one call for a command. If `is_guarded`, the leader refuses them unless it reaches a majority
+/// of the new voters.
 pub fn encode_changes(changes: &[Change], is_guarded: bool) -> Vec<u8> {
     let changes = changes.iter().map(|change| {
         let (kind, id, member, metadata) = match change {
@@ -203,7 +203,7 @@ pub fn decode_changes(bytes: &[u8]) -> Option<Vec<Change>> {
 /// Ids of removed members, which are never used again. They are stored as intervals, which stay few.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retired {
-    /// First and last of each, ascending, never adjacent.
+    /// The first and last id of each interval. The intervals ascend, and are never adjacent.
     intervals: Vec<(NodeId, NodeId)>,
 }
 
@@ -213,12 +213,12 @@ impl Retired {
         self.intervals.iter().any(|(first, last)| (*first..=*last).contains(&id))
     }
 
-    /// The highest one.
+    /// The highest removed id.
     pub fn highest(&self) -> Option<NodeId> {
         self.intervals.last().map(|(_, last)| *last)
     }
 
-    /// First and last of each interval.
+    /// The first and last id of each interval.
     pub fn intervals(&self) -> &[(NodeId, NodeId)] {
         &self.intervals
     }
@@ -249,7 +249,7 @@ pub struct Membership {
     pub retired: Retired,
     /// Counts recoveries and removals (rule M3).
     pub incarnation: u64,
-    /// Index of the entry that changed it last.
+    /// Index of the entry that last changed the members.
     pub version: u64,
     /// The newest version of the group's placement that its changes have followed ([`Change::Follow`]).
     pub placement: u64,
@@ -273,10 +273,10 @@ pub struct StoredMembership {
 /// Why a change is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidChange {
-    /// These members do not allow it.
+    /// The current members do not allow the change.
     #[error("{0}")]
     Never(String),
-    /// It has to wait for something else.
+    /// The change has to wait: for another change, or for a learner to connect.
     #[error("{0}")]
     NotYet(String),
 }
@@ -302,7 +302,7 @@ pub struct Plan {
     leaving: Vec<NodeId>,
     /// See [`Membership::placement`].
     placement: u64,
-    /// The first group chooses the ids of new members, not this one.
+    /// The plan is for a group other than the first one. Only the first group chooses the ids of new members.
     is_of_other_group: bool,
     /// A recovery of the cluster.
     is_recovery: bool,
@@ -329,7 +329,7 @@ impl Plan {
 }
 
 impl Membership {
-    /// The same without the members' metadata.
+    /// A copy without the members' metadata.
     pub fn without_metadata(&self) -> Self {
         let mut membership = self.clone();
         membership.members.values_mut().for_each(|member| member.metadata.clear());
@@ -493,7 +493,7 @@ impl Membership {
                     plan.voters.remove(other);
                     single(plan, *other, ConfChangeType::RemoveNode);
                 }
-                // The others are removed, former hosts included.
+                // All other members are removed, including those whose replica has moved away.
                 plan.members.values_mut().for_each(|member| member.is_former = false);
                 (plan.is_recovery, plan.is_noop) = (true, false);
                 Ok(*id)
@@ -533,7 +533,7 @@ impl Membership {
         Ok(id)
     }
 
-    /// A former host gets a replica again, which continues its old log.
+    /// If member `id` had a replica before, makes it a learner again. It continues with its old log (rule G4).
     fn readmit(&self, plan: &mut Plan, id: NodeId, single: impl Fn(&mut Plan, NodeId, ConfChangeType)) {
         if plan.members.get_mut(&id).is_some_and(|member| std::mem::take(&mut member.is_former)) {
             single(plan, id, ConfChangeType::AddLearnerNode);
@@ -560,7 +560,7 @@ impl Membership {
     }
 
     /// The entry at `index` has made `conf` the voters and learners. Removes and returns the members that are not in
-    /// it.
+    /// `conf`, except those with [`Member::is_former`].
     pub fn settle(&mut self, conf: &ConfState, index: u64) -> Vec<NodeId> {
         self.version = index;
         let parts = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
@@ -575,7 +575,7 @@ impl Membership {
         gone
     }
 
-    /// Encodes it for a snapshot.
+    /// Encodes the membership for a snapshot.
     pub fn stored(&self) -> StoredMembership {
         StoredMembership {
             members: self.members.iter().map(|(id, member)| WireMember::new(*id, member)).collect(),
@@ -640,7 +640,7 @@ fn update(plan: &mut Plan, id: NodeId, given: &Member, metadata: Option<&Metadat
     Ok(())
 }
 
-/// Checks the changes of a call, without the members.
+/// Checks the changes of a call, as far as that is possible without knowing the members.
 ///
 /// # Errors
 /// What is wrong with them, in one sentence.

@@ -10,12 +10,12 @@ use crate::node::identity::NodeRecord;
 use crate::storage::disk::GuardView;
 use crate::storage::snapshot::FileView;
 
-/// What a data directory contains. One group is shown in full: the first one, unless another one was wanted.
+/// What a data directory contains. One group is shown in full: the first one, unless the caller names another.
 #[derive(Default)]
 pub struct Report {
     /// The directory.
     pub data_dir: PathBuf,
-    /// Whether a node has it open.
+    /// Whether a node has the directory open.
     pub is_locked: bool,
     /// The format's version; `None` if there is none yet, or if it cannot be read.
     pub format: Option<u64>,
@@ -34,7 +34,7 @@ pub struct Report {
     /// The replicated state at the last entry that this directory knows to be committed; `None` before the cluster is
     /// formed, or if a node could not continue from the log.
     pub replicated: Option<Replicated>,
-    /// The files of snapshots: of all groups, unless another one than the first is shown in full.
+    /// The snapshot files of [`Self::group`]; those of all groups if that is `None`.
     pub snapshots: Vec<FileView>,
     /// The tail guard: a file that records what was synced (rule D3).
     pub guard: Option<GuardReport>,
@@ -42,19 +42,19 @@ pub struct Report {
     pub damage: Vec<String>,
 }
 
-/// A group besides the first one.
+/// The summary of a group other than the first one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupReport {
-    /// Its number, which is the index of the entry that created it.
+    /// The group's id, which is the index of the entry that created the group.
     pub id: GroupId,
     /// Its kind and name; `None` if the first group is too damaged to know them.
     pub name: Option<GroupName>,
     /// Whether the node's replica has moved to another member (rule G4).
     pub is_former: bool,
-    /// The index of its first entry, or of the next one if there is none, and that of its last entry; `None` if this node
-    /// has no replica of it.
+    /// The first and last index of the group's log, as in [`LogReport`]; `None` if this node has no replica of the
+    /// group.
     pub bounds: Option<(u64, u64)>,
-    /// The highest index that is noted as committed.
+    /// The stored commit index.
     pub commit: Option<u64>,
     /// The index of the snapshot that its log names.
     pub snapshot: Option<u64>,

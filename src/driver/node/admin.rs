@@ -1,5 +1,5 @@
-//! Answers the requests of operators' tools, such as `aioraft transfer`. For these, the driver makes the same calls of
-//! the engine as for the application, with tokens of its own.
+//! Answers the requests of operators' tools, such as `aioraft transfer`. The driver makes the same engine calls for a
+//! tool as for the application, but with tokens of its own.
 
 mod backup;
 mod groups;
@@ -24,7 +24,7 @@ use crate::transport::admin::messages::{
     ProblemKind, Release, Response, Status, Wanted,
 };
 
-/// The request to answer.
+/// Where an answer goes: a tool's connection, and its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Caller {
     connection: u64,
@@ -39,7 +39,7 @@ pub(super) struct AdminCalls {
     callers: BTreeMap<Token, Caller>,
     /// Calls with which new nodes request to join.
     joining: BTreeSet<Token>,
-    /// Calls that only remove this node.
+    /// Calls whose only change is the removal of this node.
     removing: BTreeSet<Token>,
     backups: Backups,
 }
@@ -121,7 +121,7 @@ impl Driver {
         self.answer(caller, answer);
     }
 
-    /// Returns the changes that an operator may make in a running cluster.
+    /// Decodes membership changes. Refuses those that an operator may not make in a running cluster.
     fn check_changes(&self, encoded: &[u8]) -> Result<Vec<Change>, Problem> {
         let changes = decode_changes(encoded).ok_or_else(|| self.unknown_request())?;
         let reason = changes.iter().find_map(|change| match change {
@@ -173,8 +173,8 @@ impl Driver {
     /// Returns the command that takes a lock from the holder with this fencing token. Nodes of older versions can apply
     /// it too: a node releases its own claim, and a client loses its session with all its locks.
     ///
-    /// A lock that is held for less than its time to live is not taken away. The holder detects the loss by watching
-    /// its claim, which it does from the first renewal on, after a third of the time to live (rule L1).
+    /// Refuses if the lock has been held for less than its time to live. The holder detects a loss by watching its
+    /// claim, and begins to watch only at its first renewal, after a third of the time to live (rule L1).
     fn releasing(&self, group: GroupId, Release { name, token, with_others }: &Release) -> Result<Command, Problem> {
         let refused = |reason| Err(Problem::new(ProblemKind::Refused, reason));
         let Some(replica) = self.replica(group) else { return refused("the group was removed".into()) };
@@ -221,8 +221,8 @@ impl Driver {
         Problem::new(ProblemKind::Unsupported, reason)
     }
 
-    /// Returns the change that adds a new node. The node may have the name of a former member, whose place it takes
-    /// when it gets its vote, but not the name of a running node.
+    /// Returns the change that adds a new node. Refuses the name of a running member. If a member that does not run has
+    /// the name, the new node replaces it on becoming a voter.
     fn check_join(&self, join: &Join) -> Result<Change, Problem> {
         let members = self.node.members.borrow();
         if !members.formation.is_formed() {
@@ -305,8 +305,8 @@ impl Driver {
     }
 
     /// Answers all tools, because this node no longer belongs to the cluster and may never see the results of their
-    /// calls. If a call asked for exactly the removal of this node, it has succeeded, even if this node has learned of
-    /// its removal from a peer and has not applied the change.
+    /// calls. A call that asked only for the removal of this node has succeeded, even if this node has learned of its
+    /// removal from a peer and has not applied the change.
     pub(super) fn answer_all_tools(&mut self, ended: Ended) {
         for (token, caller) in std::mem::take(&mut self.admin_calls.callers) {
             let is_done = ended == Ended::Removed && self.admin_calls.removing.contains(&token);

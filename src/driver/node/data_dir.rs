@@ -26,8 +26,8 @@ pub(super) struct DataDir {
     in_use: Arc<InUse>,
 }
 
-/// The snapshots whose files must stay. Threads start in any order, and an outdated list lacks the newest snapshots. So
-/// each thread takes the newest list, and only one at a time removes files.
+/// The snapshots whose files must stay. The threads that remove all other files start in any order, and an outdated
+/// list lacks the newest snapshots. So each thread takes the newest list, and only one thread at a time removes files.
 #[derive(Default)]
 struct InUse {
     turn: Mutex<()>,
@@ -54,8 +54,8 @@ impl DataDir {
         self.persister.write(&mut self.tasks);
     }
 
-    /// Removes the files of all snapshots but these, on another thread. The node does not wait for that, because it can
-    /// take long, and continues if it fails.
+    /// Removes the files of all snapshots except those in `but`. This can take long, so another thread does it. A
+    /// failure is only logged.
     pub fn remove_snapshots(&mut self, node: NodeId, but: Vec<SnapshotName>) {
         let (store, in_use) = (self.snapshots.clone(), Arc::clone(&self.in_use));
         while self.removals.try_join_next().is_some() {}
@@ -70,7 +70,7 @@ impl DataDir {
         });
     }
 
-    /// Whether all threads that write here have ended.
+    /// Whether all threads that write to the directory have ended.
     pub fn is_free(&self) -> bool {
         self.persister.is_stopped() && self.captures.is_idle()
     }

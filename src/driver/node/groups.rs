@@ -33,11 +33,11 @@ impl GroupPorts {
         }
     }
 
-    /// Sends the applications what has been delivered.
+    /// Sends the round's completions to the applications.
     pub fn push(&mut self) {
         for group in self.to_push.drain(..) {
             if let Some(GroupPort { port, completions, .. }) = self.ports.get_mut(&group) {
-                // Without its buffer, because thousands of groups may be idle.
+                // The buffer is freed, not reused, because thousands of groups may be idle.
                 port.completions.push(&mut std::mem::take(completions));
             }
         }
@@ -79,7 +79,7 @@ impl Driver {
         }
     }
 
-    /// Hands something to the application of a group.
+    /// Queues a completion, which the group's application gets at the end of the round.
     pub(super) fn deliver(&mut self, group: GroupId, completion: Completion) {
         match group {
             FIRST_GROUP => self.first.completions.push(completion),
@@ -100,7 +100,7 @@ impl Driver {
         }
     }
 
-    /// Takes what the applications of groups have asked for.
+    /// Passes the proposals and requests in the inboxes of the `woken` groups to the node.
     pub(super) fn take_group_inboxes(&mut self, woken: BTreeSet<GroupId>) -> Result<(), Stop> {
         for group in woken {
             let Some(GroupPort { port, .. }) = self.groups.ports.get(&group) else { continue };

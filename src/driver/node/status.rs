@@ -9,13 +9,13 @@ use crate::measures::Limit;
 use crate::node::{Replica, Tuning};
 use crate::port::{Measured, PeerStatus, Status};
 
-/// What the driver adds to the status, and what the last published one contained.
+/// What the driver adds to the status, and what it remembers of the last published status.
 #[derive(Default)]
 pub(super) struct Reported {
     pub measured: Measured,
     /// Peers whose replicated state differs from this node's, with a description.
     pub differences: BTreeMap<NodeId, String>,
-    /// Whether this node led or was a candidate.
+    /// Whether this node was the leader or a candidate at the last update.
     pub is_active: bool,
     pub uncommitted_refusals: u64,
     /// Whether no other node could connect to this one.
@@ -25,13 +25,14 @@ pub(super) struct Reported {
     pub members: u64,
     /// The number of ticks when the status was published.
     pub ticks: u64,
-    /// Whether anything but the numbers in the status may have changed since.
+    /// Whether anything but the numbers in the status may have changed since it was published.
     pub is_old: bool,
-    /// How often that was so. The status of another group is renewed only then.
+    /// Counts the rounds with such a change. The list of peers in another group's status is rebuilt only when this
+    /// count or the group's members change.
     pub changes: u64,
 }
 
-/// What the status of another group than the first one was put together from.
+/// The inputs of the last status of a group other than the first one, to detect whether it is outdated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shown {
     /// [`Reported::changes`].
@@ -109,7 +110,7 @@ impl Driver {
         }
     }
 
-    /// Updates the status of another group than the first one.
+    /// Updates the status of a group other than the first one.
     pub(super) fn show_group_status(&self, group: GroupId, GroupPort { port, shown, .. }: &GroupPort) {
         let Some(replica) = self.node.group(group) else { return };
         let newest = Shown {
@@ -119,7 +120,8 @@ impl Driver {
             ticks: self.node.ticks(),
         };
         let before = shown.replace(Some(newest));
-        // Many groups may be in use. Their other figures can be a tick old, but a group at rest gets no more ticks.
+        // Many groups may be in use, so a status may be a tick old. But a group that rests (rule G3) gets no more
+        // ticks, so its status is updated now.
         if before == Some(newest) && self.node.is_group_awake(group) {
             return;
         }
@@ -132,8 +134,8 @@ impl Driver {
         self.put_figures(&mut status, &engine);
     }
 
-    /// Returns why no other node can connect to this one; `None` if one has done so, or if this node does not know. Logs
-    /// a change.
+    /// Returns why no other node can connect to this one; `None` if a node has connected, or if this node does not
+    /// know. Logs when the answer changes.
     fn out_of_reach(&mut self) -> Option<String> {
         let is_out_of_reach = self.network.is_out_of_reach();
         let has_changed = std::mem::replace(&mut self.reported.is_out_of_reach, is_out_of_reach) != is_out_of_reach;

@@ -1,4 +1,4 @@
-//! How a group of a backup begins anew: with which state of the engine, and behind which index (rule M4).
+//! Where the log of a restored group begins, and with which state of the engine (rule M4).
 //!
 //! Entries after the backup are lost. But programs and durable state machines may have stored their indexes, terms and
 //! fencing tokens, to compare them with later ones. So the log starts at an index and a term that the former cluster
@@ -26,8 +26,8 @@ pub(super) const EPOCH_S: u64 = 1_767_225_600;
 /// The latest valid date, in 2094: a later clock counts as wrong. The indexes that are derived from later dates would
 /// come close to the limit of fencing tokens.
 const LATEST_S: u64 = EPOCH_S + (1 << 31);
-/// The index that is derived from the date grows by one every 2^14 ns, which is 61,000 a second. No cluster commits as
-/// many entries for years.
+/// The index that is derived from the date grows by one every 2^14 ns, which is 61,000 a second. No cluster keeps up
+/// that rate for years.
 const NS_PER_ENTRY_BITS: u32 = 14;
 /// How many entries the former cluster may have committed after the backup. This matters if the date gives too low an
 /// index.
@@ -35,9 +35,9 @@ pub(super) const LOST_ENTRIES: u64 = 1 << 24;
 /// How often the former cluster may have been recovered (`aioraft recover`) after the backup.
 const LOST_RECOVERIES: u64 = 4;
 /// Indexes and terms must stay below this, because fencing tokens have no room for more.
-const PLACE_MAX: u64 = 1 << 48;
+const INDEX_AND_TERM_MAX: u64 = 1 << 48;
 
-/// What all groups of a backup have in common when they begin anew.
+/// The parameters of a restore that are the same for all groups.
 pub(super) struct Renewal<'a> {
     /// The backup.
     pub file: &'a Path,
@@ -45,11 +45,11 @@ pub(super) struct Renewal<'a> {
     pub id: NodeId,
     /// The identity of its data directory.
     pub identity: Identity,
-    /// The date.
+    /// The current time, in nanoseconds since 1970.
     pub wall_ns: u64,
 }
 
-/// A group that begins anew, and what the former cluster knew.
+/// A restored group, and its members and table of groups in the backup.
 pub(super) struct Renewed {
     pub new: NewGroup,
     /// The former members.
@@ -58,10 +58,10 @@ pub(super) struct Renewed {
     pub groups: GroupTable,
 }
 
-/// A group that begins anew.
+/// The initial state of a restored group.
 pub(super) struct NewGroup {
     group: GroupId,
-    /// Its log begins after this index, which has this term.
+    /// The log begins after this index, whose term is `term`.
     pub begin: u64,
     term: u64,
     form: Form,
@@ -84,7 +84,7 @@ impl Renewal<'_> {
 }
 
 impl NewGroup {
-    /// Writes its snapshot, with the application's state from the backup. Returns what to write to the log.
+    /// Writes the group's snapshot, with the application's state from the backup. Returns what to write to the log.
     pub fn write(
         self,
         from: &Arc<dyn SnapshotFile>,
@@ -117,7 +117,7 @@ pub(super) fn beyond(index: u64, term: u64, wall_ns: u64) -> Result<Option<(u64,
     let by_date = (wall_ns - EPOCH_S * 1_000_000_000) >> NS_PER_ENTRY_BITS;
     let begin = index.saturating_add(LOST_ENTRIES).max(by_date);
     let term = term.saturating_add(1).max(wall_s - EPOCH_S);
-    Ok((begin < PLACE_MAX && term < PLACE_MAX).then_some((begin, term)))
+    Ok((begin < INDEX_AND_TERM_MAX && term < INDEX_AND_TERM_MAX).then_some((begin, term)))
 }
 
 /// Returns the engine's state for a cluster of only this node, without the sessions and locks of the former one.
@@ -125,7 +125,7 @@ pub(super) fn begin_anew(meta: Meta, id: NodeId, identity: Identity, index: u64)
     let Meta { timestamp_ns, mut coordination, keys, membership, .. } = meta;
     let recoveries = membership.recoveries().saturating_add(LOST_RECOVERIES);
     let position = LogPosition { index, timestamp_ns, recoveries };
-    // When a holder leaves, the next one in line gets the lock. So this repeats until no holder is left. The ticks of
+    // When a holder leaves, the next one in line gets the lock. So the loop runs until no holder is left. The ticks of
     // timers stay, because each is claimed only once (rule L2).
     while let Some(held) = coordination.held(1, None).pop() {
         coordination.leave(position, held.holder.owner);

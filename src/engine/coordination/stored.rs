@@ -7,7 +7,7 @@ use prost::Message;
 use super::{Claim, ClaimId, Coordination, CoordinationAction, Holder, Name, Owner, Tick, WaitingClaim};
 use crate::engine::NodeId;
 
-/// An [`CoordinationAction`] in a command.
+/// A [`CoordinationAction`] in a command.
 #[derive(Clone, PartialEq, Message)]
 struct WireCoordinationAction {
     #[prost(uint32, tag = "1")]
@@ -39,7 +39,7 @@ struct WireAddition {
 }
 
 impl CoordinationAction {
-    /// Encodes it for a command's payload.
+    /// Encodes the action as a command's payload.
     pub fn encode(&self) -> Vec<u8> {
         let mut addition = WireAddition::default();
         let wire = match self.clone() {
@@ -136,7 +136,7 @@ struct StoredTick {
 }
 
 impl Coordination {
-    /// Encodes it for a snapshot.
+    /// Encodes all claims and ticks for a snapshot.
     pub fn stored(&self) -> StoredCoordination {
         let owners = self.owners.iter().map(|(id, owner)| {
             let claims = owner.claims.iter().map(|(claim_id, claim)| {
@@ -156,7 +156,7 @@ impl Coordination {
         StoredCoordination { owners: owners.collect(), ticks: ticks.collect() }
     }
 
-    /// A digest of all of it.
+    /// A digest of all claims and ticks.
     #[cfg(feature = "sim")]
     pub fn digest(&self) -> u64 {
         use crate::engine::core::fold;

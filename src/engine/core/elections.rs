@@ -21,7 +21,7 @@ pub(super) struct Elections {
     /// In a new cluster: the remaining ticks in which this node campaigns without waiting for an election timeout.
     pub first_election_ticks: usize,
     /// The last request for a pre-vote that this node refused because it had a leader. The candidate may have detected
-    /// the end of that leader's process earlier. Once this node detects it too, it handles the request again.
+    /// the end of that leader's process earlier. Once this node detects the end too, it handles the request again.
     pub refused: Option<Box<Message>>,
     /// The term and the leader, as last reported to the application.
     pub leadership: Leadership,
@@ -87,7 +87,7 @@ impl Engine {
     }
 
     /// Starts a pre-vote. Returns false, and does nothing, if a committed entry that is not applied here may change the
-    /// voters: this node would count the votes of the former ones.
+    /// voters: this node would count the votes of the former voters.
     ///
     /// raft-rs' own check (`hup`) reads all unapplied entries, which after a start is the whole log. `LogView`
     /// remembers the last change of the voters instead.

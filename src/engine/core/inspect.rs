@@ -14,7 +14,7 @@ pub struct Sizes {
     pub span: usize,
     /// Proposals that are not applied yet.
     pub proposals: usize,
-    /// Bytes of applied commands that the application has yet to be handed.
+    /// Bytes of the commands in memory that the application has yet to be handed.
     pub fresh_bytes: usize,
     /// The largest command among them.
     pub largest_fresh: usize,
@@ -28,7 +28,7 @@ pub struct Sizes {
     pub clients: usize,
 }
 
-/// An engine's place in the log.
+/// An engine's indexes, term and role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursors {
     /// Its applied index.
@@ -82,7 +82,7 @@ impl Engine {
         Some((raft.term, raft.raft_log.last_index(), followers.collect()))
     }
 
-    /// Its place in the log.
+    /// The engine's indexes, term and role.
     pub fn cursors(&self) -> Cursors {
         let raft = &self.raw.raft;
         let (applied, leads) = (self.applier.state.index, raft.state == StateRole::Leader);
@@ -94,7 +94,7 @@ impl Engine {
         self.raw.raft.leader_id
     }
 
-    /// Sizes of what it holds.
+    /// Sizes of what the engine holds.
     pub fn sizes(&self) -> Sizes {
         let proposals = &self.calls.proposals;
         let (fresh_bytes, largest_fresh) = self.applier.queue.sizes();

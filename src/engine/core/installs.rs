@@ -38,8 +38,8 @@ impl Engine {
         Ok(())
     }
 
-    /// The peer `to` has its snapshot durably, or sending it has failed. Until this call, or until the peer
-    /// acknowledges the snapshot's index, raft-rs sends it no entries.
+    /// The snapshot that was sent to the peer `to` is durable there, or sending it has failed. Until this call, or
+    /// until the peer acknowledges the snapshot's index, raft-rs sends it no entries.
     pub fn handle_snapshot_sent(&mut self, to: NodeId, is_durable: bool) {
         let status = if is_durable { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raw.report_snapshot(to, status);
@@ -55,7 +55,7 @@ impl Engine {
         self.handle_snapshot_call_from(token, self.applier.queue.applied, deadline_ns);
     }
 
-    /// The same for a snapshot at entry `index` or a later one.
+    /// Requests a snapshot at entry `index` or a later one.
     pub fn handle_snapshot_call_from(&mut self, token: Token, index: u64, deadline_ns: u64) {
         match self.snapshots.ask(index) {
             Asked::Wait => self.calls.snapshots.push(Waiter { token, deadline_ns }, index),
@@ -98,15 +98,15 @@ impl Engine {
         self.snapshots.in_use()
     }
 
-    /// A new application takes the place of the last one, whose calls have ended. It gets the whole state again.
+    /// A new application replaces the last one, whose calls have ended. The new one gets the whole state again.
     pub fn restart_application(&mut self) {
         if self.applier.queue.marker.is_none() {
             // The last application may still be writing a snapshot. The log must not be compacted up to it, because the
             // new application begins earlier.
             self.snapshots.void();
         }
-        // The log may already begin after the recorded snapshot. One from another node cannot be used before it is
-        // durable.
+        // The log may already begin after the recorded snapshot. So the newest snapshot is used, unless it is from
+        // another node and not durable yet.
         let newest = self.snapshots.newest.as_ref().map(|(name, _)| *name);
         let snapshot = if self.writes.snapshot.is_some() { self.snapshots.recorded } else { newest };
         let begin = snapshot.map_or(crate::engine::BOOTSTRAP.0, |name| name.index);
@@ -203,8 +203,8 @@ impl Engine {
         self.applier.mark(term, state);
     }
 
-    /// Removes the entries that the last compaction has left for a follower, once it has them. Otherwise they would stay
-    /// until the next snapshot, which a group without proposals never takes.
+    /// Removes the entries that the last compaction has left for a follower, once the follower has them. Otherwise they
+    /// would stay until the next snapshot, which a group without proposals never takes.
     pub(super) fn compact_what_was_kept(&mut self) {
         if !self.snapshots.catch_up.takes_release() || self.writes.snapshot.is_some() {
             return;

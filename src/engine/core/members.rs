@@ -35,8 +35,8 @@ pub(super) fn context(entry: &Entry) -> Option<Vec<u8>> {
 }
 
 impl Engine {
-    /// The application requests these changes of the members, in one step. The leader refuses guarded ones if it could not
-    /// reach a majority of the new voters.
+    /// The application requests these changes of the members, in one step. If `is_guarded`, the leader refuses them
+    /// unless it reaches a majority of the new voters.
     pub fn handle_change(&mut self, token: Token, changes: &[Change], is_guarded: bool, deadline_ns: u64) {
         let command = Command::of(CommandKind::Membership, &encode_changes(changes, is_guarded));
         match check_changes(changes) {
@@ -91,7 +91,7 @@ impl Engine {
         self.raw.raft.prs().conf().to_conf_state()
     }
 
-    /// The same, sorted.
+    /// [`Self::conf_state`] with sorted ids.
     pub fn sorted_conf_state(&self) -> ConfState {
         let mut conf = self.conf_state();
         let parts = [&mut conf.voters, &mut conf.learners, &mut conf.voters_outgoing, &mut conf.learners_next];
@@ -115,8 +115,8 @@ impl Engine {
         self.peers.departed = members;
     }
 
-    /// The change that has to come before one that this leader holds, and whether it is guarded: members that are to be
-    /// removed leave all other groups first.
+    /// If this leader holds a change that removes members: the change that must come first, and whether it is guarded.
+    /// It makes these members leave all other groups (rule G2).
     pub fn change_before_removal(&self) -> Option<(Vec<Change>, bool)> {
         let (leading, state) = (self.leading.as_ref()?, &self.applier.state);
         if state.groups.is_empty() {
@@ -147,7 +147,7 @@ impl Engine {
             self.reject(too_long, &reason, RetryAdvice::Later);
         }
         let raft = &self.raw.raft;
-        // Then this node has applied every change in its log, so a plan that is valid now is valid where it is
+        // A settled leader has applied every change in its log, so a plan that is valid now is valid where it is
         // appended.
         let is_settled = !raft.has_pending_conf() && raft.commit_to_current_term();
         if !is_settled || self.writes.snapshot.is_some() || raft.lead_transferee.is_some() {
@@ -280,8 +280,8 @@ impl Engine {
     }
 
     /// Whether a voter that is being removed does not know yet that the joint configuration was entered. Once the
-    /// cluster has left that, no leader sends the voter entries, and it would never learn the outcome of its own
-    /// changes.
+    /// cluster has left that configuration, no leader sends entries to the voter, which would then never learn the
+    /// outcome of its own changes.
     fn has_unaware_voter(&self, conf: &ConfState) -> bool {
         let stays =
             |id: &NodeId| [&conf.voters, &conf.learners, &conf.learners_next].iter().any(|ids| ids.contains(id));
@@ -314,7 +314,7 @@ impl Engine {
         self.calls.proposals.not_appended(&numbers);
     }
 
-    /// `voters` is the change for raft-rs in the same entry.
+    /// Applies a membership command. `voters` is the conf change for raft-rs in the same entry, if there is one.
     pub(super) fn apply_change(
         &mut self,
         index: u64,

@@ -14,7 +14,7 @@ use crate::engine::{Effect, Fault, NodeId, Rejection, RetryAdvice, Token, FORWAR
 use crate::mutants::{self, Mutant};
 
 /// The reason with which builds without [`RetryAdvice`] refuse a command that is too long.
-const TOO_LONG_BEFORE: &str = "the leader's Config.max_entry_bytes is smaller: set it to the same value on all nodes";
+const LEGACY_TOO_LONG: &str = "the leader's Config.max_entry_bytes is smaller: set it to the same value on all nodes";
 
 impl Engine {
     /// A command of this node's application.
@@ -27,8 +27,8 @@ impl Engine {
         self.calls.proposals.abandon(is_abandoned);
     }
 
-    /// A command that `from` forwarded to this node as the leader. Returns false if `from` is not its origin, or not a
-    /// member.
+    /// A command that `from` forwarded to this node as the leader. Returns false if `from` is not the command's origin,
+    /// or not a member.
     pub fn handle_forwarded(&mut self, from: NodeId, command: Command) -> bool {
         let genuine = command.header().origin == from && self.raw.raft.prs().get(from).is_some();
         if genuine && command.exceeds(self.settings.max_entry_bytes) {
@@ -43,7 +43,7 @@ impl Engine {
     /// `from` did not append commands that this node forwarded to it.
     pub fn handle_rejection(&mut self, from: NodeId, rejection: &Rejection) {
         let Rejection { boot, numbers, reason, advice } = rejection;
-        let advice = if reason == TOO_LONG_BEFORE { RetryAdvice::Never } else { *advice };
+        let advice = if reason == LEGACY_TOO_LONG { RetryAdvice::Never } else { *advice };
         let advice = match advice {
             RetryAdvice::Never if mutants::on(Mutant::RepeatRefused) => RetryAdvice::Later,
             advice => advice,
@@ -204,7 +204,7 @@ impl Engine {
     fn followers_without_log(&self) -> Vec<NodeId> {
         let (members, begin) = (self.raw.raft.prs(), self.raw.store().truncated_index());
         let needs_snapshot = |id: &NodeId, progress: &Progress| {
-            // A new leader does not know yet which entries the voters have. They have probably all of them.
+            // A new leader does not know yet which entries the voters have. They probably have all.
             let is_known = progress.matched > 0 || members.conf().learners().contains(id);
             progress.state == ProgressState::Snapshot || is_known && progress.matched < begin
         };

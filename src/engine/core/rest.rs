@@ -1,7 +1,7 @@
 //! A group without work rests: its replicas get no ticks, and its leader sends no heartbeats (rule G3).
 //!
-//! The leader's last heartbeat says so, and a follower that has the whole log rests, too. Any event wakes a replica. A
-//! follower that wakes by itself wakes its leader, whose heartbeats it would miss otherwise.
+//! The leader announces this in its last heartbeat, and a follower that has the whole log then rests too. Any event
+//! wakes a replica. A follower that wakes by itself wakes its leader, whose heartbeats it would miss otherwise.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, INVALID_ID};
@@ -12,11 +12,11 @@ use crate::engine::NodeId;
 /// The context of the last heartbeat, and of the answers to it.
 const LAST: &[u8] = b"rest";
 
-/// The context of a follower's answer if it cannot rest, or rests no more. The answers to earlier heartbeats have none,
-/// and may arrive when the leader already rests.
+/// The context of a follower's answer if it cannot rest, or has woken. Other answers must not wake the leader: those to
+/// earlier heartbeats may arrive when it already rests.
 const WAKE: &[u8] = b"wake";
 
-/// For how many ticks a leader must have had nothing to do. The last heartbeat takes the place of an ordinary one, so a
+/// For how many ticks a leader must have been idle before it rests. The last heartbeat replaces an ordinary one, so a
 /// group that is used again soon loses nothing.
 const IDLE_TICKS: u64 = 2;
 
@@ -33,20 +33,22 @@ pub struct Rest {
     wakes_leader: bool,
 }
 
-/// Whether this message is the answer to the last heartbeat, or one that a leader may ignore because it rests.
+/// Whether this message is no reason to wake a leader. That holds for the answer to the last heartbeat and, if the
+/// leader `rests`, for every answer to a heartbeat without the context `WAKE`.
 pub fn lets_rest(message: &Message, rests: bool) -> bool {
     let is_answer = message.msg_type == MessageType::MsgHeartbeatResponse as i32;
     is_answer && (message.context[..] == *LAST || rests && message.context[..] != *WAKE)
 }
 
 impl Engine {
-    /// This replica has rested, and something has happened.
+    /// An event has woken this replica from its rest.
     pub fn handle_wakeup(&mut self) {
         self.rest.idle_ticks = 0;
         self.rest.wakes_leader |= self.rest.follows_for.take().is_some();
     }
 
-    /// Notes whether the leader rests. A follower that cannot rest yet sends another answer, which wakes the leader.
+    /// Notes whether the leader rests. A follower that cannot rest yet answers with the context `WAKE`, which wakes the
+    /// leader.
     pub(super) fn notice_rest(&mut self, from: NodeId, message: &mut Message) {
         let raft = &self.raw.raft;
         if from != raft.leader_id || message.term != raft.term {
@@ -75,7 +77,7 @@ impl Engine {
         }
     }
 
-    /// Whether this follower's leader rests, and it may do so, too.
+    /// Whether this follower may rest: its leader rests, and nothing is pending here.
     pub fn may_rest(&self) -> bool {
         self.rest.follows_for.is_some() && self.is_quiet()
     }
@@ -103,7 +105,8 @@ impl Engine {
         true
     }
 
-    /// Frees the memory of empty queues, because this replica rests. They are as long as under its highest load.
+    /// Frees the memory of empty queues, because this replica rests. The queues still have the capacity that its
+    /// highest load needed.
     pub fn free_buffers(&mut self) {
         self.raw.raft.maybe_free_inflight_buffers();
         self.raw.raft.msgs.shrink_to_fit();

@@ -20,7 +20,7 @@ pub struct EngineStatus {
     pub applied: u64,
     /// Index of the newest snapshot that the log names durably; 0 if there is none.
     pub snapshot_index: u64,
-    /// Bytes of its file.
+    /// Bytes of that snapshot's file.
     pub snapshot_bytes: u64,
     /// First index in the log.
     pub first_index: u64,
@@ -32,7 +32,7 @@ pub struct EngineStatus {
     pub pending_proposals: u64,
     /// Proposals sent again while an earlier attempt could still succeed.
     pub reproposals: u64,
-    /// Log entries skipped because their command was applied before.
+    /// Log entries that were skipped, mostly because their command was applied before.
     pub duplicates_skipped: u64,
     /// Sessions of clients.
     pub clients: usize,
@@ -44,7 +44,7 @@ pub struct EngineStatus {
     pub peers: Vec<(NodeId, Option<PeerProgress>)>,
 }
 
-/// How much a replica has applied, and keeps on its disk. A host reads this after each poll.
+/// How much a replica has applied, and keeps on its disk. The node measures a group's load with it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Volume {
     /// Index before the first entry in the log.

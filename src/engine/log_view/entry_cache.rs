@@ -45,8 +45,9 @@ impl EntryCache {
         }
     }
 
-    /// Every Ready up to this one is durable. Drops entries over the limit, by the Ready that wrote them and never by
-    /// index alone: a later Ready that replaces the entry may not be durable yet (rule P3).
+    /// Every Ready up to this one is durable. Drops the oldest entries while the cache exceeds its limit, but only
+    /// those whose own Ready is durable. The index is not enough: the disk may still have an older entry there (rule
+    /// P3).
     pub fn mark_durable(&mut self, ready: u64) {
         self.durable = ready;
         let ready = if mutants::on(Mutant::CutCacheByIndex) { u64::MAX } else { ready };

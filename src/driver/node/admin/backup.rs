@@ -1,4 +1,5 @@
-//! Backups: an operator's tool reads a snapshot of each group that contains everything committed before its request.
+//! Backups: an operator's tool reads one snapshot of each group. The snapshot contains everything that was committed
+//! before the request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -8,8 +9,8 @@ use crate::engine::{GroupId, Reader, Token, FIRST_GROUP};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName};
 use crate::transport::admin::messages::{Answer, GroupBackup, GroupFile, GroupPiece, Problem, ProblemKind};
 
-/// How many snapshots of groups stay open for each connection. A tool reads a long one to its end before it requests
-/// others, apart from those that it has requested already.
+/// How many snapshots of other groups stay open for each connection. A tool requests only a few ahead, and no more
+/// while it reads a long snapshot to its end.
 const GROUP_FILES_MAX: usize = 16;
 
 /// Tools that are taking a backup.
@@ -30,7 +31,7 @@ struct Wanted {
 }
 
 impl Backups {
-    /// A call has ended. Returns the group of which it wanted a snapshot, if it was for a backup.
+    /// A call has ended. Returns the group to back up; `None` if the call was not for a backup.
     pub fn end(&mut self, token: Token) -> Option<GroupId> {
         self.calls.remove(&token).map(|wanted| wanted.group)
     }
@@ -97,8 +98,8 @@ impl Driver {
         }
     }
 
-    /// Requests a snapshot. This node may lag behind, so it first asks the group's leader up to which index the snapshot
-    /// must go. If `is_stale`, the present state of this node suffices, and it does not ask.
+    /// Requests a snapshot. This node may lag behind, so it first asks the group's leader up to which index the
+    /// snapshot must go. If `is_stale`, this node's current state suffices, and the leader is not asked.
     fn request_backup(&mut self, caller: Caller, group: GroupId, is_stale: bool, deadline_ns: u64) {
         let token = self.admin_calls.begin(caller);
         self.admin_calls.backups.calls.insert(token, Wanted { group, deadline_ns });
@@ -109,7 +110,8 @@ impl Driver {
         }
     }
 
-    /// Everything that was committed before the request is at `index` or before. Requests a snapshot that contains it.
+    /// Everything that was committed before the request is at `index` or before. Requests a snapshot at `index` or
+    /// later.
     pub(super) fn back_up_from(&mut self, token: Token, index: u64) {
         let Some(Wanted { group, deadline_ns }) = self.admin_calls.backups.calls.get(&token).copied() else { return };
         let Some(engine) = self.node.engine_of(group) else { return self.end_backups_of(group) };

@@ -56,7 +56,7 @@ impl Driver {
         }
     }
 
-    /// How errors name the log of a group.
+    /// The group's name in error messages, with a leading space; empty for the first group.
     pub(super) fn log_name(&self, group: GroupId) -> String {
         match self.node.replica.engine.groups().get(group) {
             Some(found) if group != FIRST_GROUP => format!(" group {:?} of {:?}", found.name, found.kind),
