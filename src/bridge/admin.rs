@@ -104,9 +104,9 @@ impl AdminClient {
     }
 
     /// Write a backup to `file`. It contains everything that was committed before this call or, with `stale`, only what
-    /// nodes have applied. Without `groups`, it contains only the cluster's own state and that of `group`. Return its
-    /// index, size, CRC-32 and number of groups once it is complete and durable, and the kind and name of the groups that
-    /// it lacks. `timeout` limits each snapshot, and then the transfer of each piece.
+    /// nodes have applied. Without `groups`, it contains only the cluster's own state and that of `group`. Once the
+    /// backup is complete and durable, return its index, size, CRC-32, number of groups, and the kind and name of each
+    /// group that it lacks. `timeout` limits each snapshot, and then the transfer of each piece.
     #[pyo3(signature = (
         file: "str", stale: "bool", groups: "bool", timeout: "float", group: "tuple[str, str] | None" = None
     ))]
@@ -349,7 +349,7 @@ fn known(id: NodeId) -> Option<NodeId> {
     Some(id).filter(|id| *id != 0)
 }
 
-/// The message, under the names of its fields.
+/// The status as a dict, with the names of its fields as keys.
 fn status_to_dict(py: Python<'_>, status: Status) -> PyResult<Bound<'_, PyDict>> {
     let leader = known(status.leader);
     let dict = status.into_pyobject(py)?;

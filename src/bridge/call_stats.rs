@@ -56,9 +56,9 @@ pub struct CallStats {
     pub unanswered: u64,
     /// From the call to the answer, for answered reads.
     pub read_latency: Histogram,
-    /// How long each drain held the loop.
+    /// How long each slice of [`super::drain`] blocked the event loop.
     pub drain: Histogram,
-    /// The longest drain.
+    /// The longest of these slices.
     pub longest_drain_ns: u64,
     /// How often each limit of the bridge was reached.
     pub refusals: Refusals,

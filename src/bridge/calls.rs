@@ -10,7 +10,7 @@ use crate::port::{Proposal, Token, URGENT_TOKEN};
 /// A proposal that was sent to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SentProposal {
-    /// Its size.
+    /// The size of its payload.
     pub bytes: usize,
     /// When the caller proposed it, on the driver's clock.
     pub begun_ns: u64,
@@ -24,7 +24,7 @@ pub enum Waiter {
     Item {
         /// The list with the shared future.
         list: Token,
-        /// Its place in the list.
+        /// The proposal's position in the list.
         position: usize,
         /// The proposal.
         sent: SentProposal,
@@ -35,13 +35,14 @@ pub enum Waiter {
 pub enum Call {
     /// One proposal.
     Proposal(SentProposal),
-    /// A read barrier, its deadline and its start. After the driver's answer it may have to wait for the application.
+    /// A read barrier, with its deadline and the time at which it began. After the driver's answer it may have to wait
+    /// for the application.
     Barrier(Option<u64>, u64),
-    /// A read of applied entries, or of the holders of locks.
+    /// A read of applied entries, of the holders of locks, or of the list of groups.
     Range,
-    /// A client's query to the application of its host, and its start.
+    /// A client's query to the application of the node that serves it, with the time at which it began.
     Query(u64),
-    /// A call about locks or timers. After the driver's answer it may have to wait for the application.
+    /// A call about locks, timers or groups. After the driver's answer it may have to wait for the application.
     ClaimAnswer,
     /// A request for a snapshot.
     Snapshot,
@@ -52,7 +53,7 @@ pub enum Call {
 }
 
 impl Waiter {
-    /// Its future; `None` if it shares that of a list.
+    /// The call's future; `None` for an item, which shares the future of its list.
     pub fn future(&self) -> Option<&Future> {
         match self {
             Self::Call(future, _) => Some(future),
@@ -67,7 +68,7 @@ pub struct ProposalList {
     pub future: Future,
     /// A result or an exception for each.
     pub results: Vec<Option<Py<PyAny>>>,
-    /// How many have not ended.
+    /// How many of the proposals have not ended.
     pub left: usize,
 }
 
@@ -92,7 +93,7 @@ impl PendingCalls {
         self.waiters.insert(waiter)
     }
 
-    /// Adds a proposal that began at the first of `times`, and whose deadline is the second one.
+    /// Adds a pending proposal with a future of its own, and returns the message for the driver.
     pub fn propose(
         &mut self,
         future: Future,

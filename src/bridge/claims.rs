@@ -99,16 +99,16 @@ impl Claims {
         self.propose_with(py, &CoordinationAction::Renew, URGENT_TOKEN)
     }
 
-    /// Let the locks of a client expire when it has ended, because work under them goes on. Otherwise they are free at
-    /// once. On a node this does nothing: its locks always expire.
+    /// Keep a client's locks after it has closed, until they expire, because work under them goes on. Without this
+    /// call, closing frees them at once. On a node this does nothing: its locks always expire.
     fn keep_session(&self, py: Python<'_>) -> PyResult<()> {
         self.core.get().port_for_call(py)?.inbox.request(Request::KeepSession);
         Ok(())
     }
 
-    /// Wait until the holders of `name`, as this node knows them, are others than those with the fencing tokens `seen`.
-    /// With None, do not wait. The future resolves with (node, fencing token) for each holder. A cancelled call takes
-    /// memory until the holders change.
+    /// Wait until the fencing tokens of the holders of `name`, as this node knows them, differ from `seen`. With None,
+    /// do not wait. The future resolves with (node, fencing token) for each holder. A cancelled call takes memory until
+    /// the holders change.
     #[pyo3(signature = (name: "str", seen: "list[int] | None"))]
     fn wait_holders<'py>(
         &self,

@@ -47,11 +47,11 @@ use crate::python::logging::Loggers;
 /// A node or a client of a cluster. Private: use `aioraft.Node`.
 ///
 /// It belongs to the event loop, thread and process that created it. Elsewhere every method raises `WrongLoopError`,
-/// except `status`, `metrics` and `obstacle`, which any thread of the process may call. A method that returns a future
-/// raises the errors that are known at the call; its future reports later ones. Cancelling a future stops the waiting,
-/// not the work. A `timeout` is in seconds; None waits for ever. Inside `apply`, calls that would wait for the node
-/// raise `ReentrantCallError`. A node that has stopped by itself raises `FatalError`, a closed or unstarted one
-/// `NodeClosedError`.
+/// except `status`, `metrics`, `obstacle`, `leads` and `propose_for_thread`, which any thread of the process may call.
+/// A method that returns a future raises the errors that are known at the call; its future reports later ones.
+/// Cancelling a future stops the waiting, not the work. A `timeout` is in seconds; None waits for ever. Inside `apply`,
+/// calls that would wait for the node raise `ReentrantCallError`. A node that has stopped by itself raises
+/// `FatalError`, a closed or unstarted one `NodeClosedError`.
 ///
 /// `apply` runs on the loop's thread. All its calls share one copy of the context (`contextvars`) in which `start` was
 /// called: if `apply` sets a variable, only later calls of `apply` see it.
@@ -65,7 +65,8 @@ use crate::python::logging::Loggers;
 pub struct Core {
     pub(super) owner: Owner,
     pub(super) identity: CoreIdentity,
-    /// The node or client on whose thread this client of a group runs, and its number among the groups there.
+    /// Only for a client of a group: the node or client on whose thread it runs, and this `Core`'s number in the
+    /// `groups` of that one.
     host: Option<(Py<Self>, u64)>,
     /// The other groups of this node.
     pub(super) groups: GroupCores,
@@ -81,7 +82,7 @@ pub struct Core {
     pub(super) state: Mutex<State>,
 }
 
-/// What a `Core` stands for: a node, a client, or either of them in another group.
+/// What a `Core` stands for: a node or a client, in the first group or in another one.
 pub(super) struct CoreIdentity {
     pub node_id: u64,
     takes_snapshots: bool,
@@ -174,8 +175,8 @@ impl Core {
     /// entry is a result that `aioraft._outcomes` has encoded. The session expires, and releases its locks, when the
     /// cluster has received nothing from the client for `session_ttl` seconds.
     ///
-    /// With `group`, it is a client of another group than the first one. The tuple has the node or client on whose thread
-    /// it runs and with which it ends, the group's number, and how errors call it.
+    /// With `group`, the client uses a group other than the first one. The tuple is (a node or client, the group's id,
+    /// the group's name in errors). The new client runs on the thread of that node or client, and ends with it.
     #[staticmethod]
     #[pyo3(signature = (
         *, r#loop, addresses: "list[str]", cluster: "str", session_ttl: "float", config, state_machine,
@@ -281,7 +282,8 @@ impl Core {
         Self::send_proposal(slf, &data, timeout, kind, key, Futures::create).map(Into::into)
     }
 
-    /// The same as `propose` at a lower cost, for a task that awaits the result at once and does nothing else with it.
+    /// Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
+    /// it.
     #[pyo3(signature = (data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None))]
     fn propose_in_task<'py>(
         slf: &Bound<'py, Self>,
@@ -731,7 +733,7 @@ impl Core {
 }
 
 impl Core {
-    /// Creates a node, or a client with the id 0, without its options.
+    /// Creates a `Core` that is not started and has no options for a driver. `node_id` is 0 for a client.
     pub(super) fn idle(
         event_loop: &Bound<'_, PyAny>,
         settings: Arc<Settings>,
@@ -795,7 +797,7 @@ impl Core {
         Ok(future)
     }
 
-    /// The waker of a group, which uses that of this node or client.
+    /// A waker for the group's `Core` with this number. It wakes the loop through the waker of this node or client.
     pub(super) fn waker_of_group(&self, number: u64) -> LoopWaker {
         LoopWaker::of_group(number, Arc::clone(&self.waker), self.groups.woken())
     }
@@ -968,8 +970,8 @@ impl Core {
         Ok(future.into())
     }
 
-    /// Creates a future that waits among `waiters`, at `index`. Now and then removes cancelled ones there: without new
-    /// entries, or changes of the leader, they would accumulate.
+    /// Creates a future that waits among `waiters`, at `index`. Now and then removes the cancelled futures from
+    /// `waiters`: without new entries, or changes of the leader, they would accumulate.
     fn wait_until<'py>(
         &self,
         py: Python<'py>,

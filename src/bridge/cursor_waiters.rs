@@ -56,8 +56,8 @@ impl<T> CursorWaiters<T> {
         self.waiting.values().map(|waiting| &waiting.waiter)
     }
 
-    /// If there are many: all waiters and their places, for the caller to remove those that were cancelled. Without new
-    /// entries they would accumulate.
+    /// All waiters with their keys, if their number is a power of two from 64 on; otherwise none. The caller removes
+    /// the cancelled ones, which would accumulate without new entries.
     pub fn to_check<U>(&self, of: impl Fn(&T) -> U) -> Vec<((u64, u64), U)> {
         let many = self.waiting.len();
         let is_due = many >= 64 && many.is_power_of_two();
@@ -65,7 +65,7 @@ impl<T> CursorWaiters<T> {
         waiting.map(|(place, waiting)| (*place, of(&waiting.waiter))).collect()
     }
 
-    /// Removes and returns the waiter at this place.
+    /// Removes and returns the waiter with this key of [`Self::to_check`].
     pub fn remove(&mut self, place: (u64, u64)) -> Option<T> {
         let waiting = self.waiting.remove(&place)?;
         self.with_deadline -= usize::from(waiting.deadline_ns.is_some());

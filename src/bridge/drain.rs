@@ -38,21 +38,23 @@ pub(super) const SLICE: Duration = Duration::from_micros(500);
 const STEPS_PER_CLOCK_READ: u32 = 4;
 
 /// The most calls of `Core.wait_room` that one slice resolves.
-const ADMITTED_PER_SLICE: usize = 256;
+const ROOM_WAITERS_PER_SLICE: usize = 256;
 
 /// The most calls that one slice resolves because their index is applied. Thousands may wait for the same entry.
-const REACHED_PER_SLICE: usize = 128;
+const CURSOR_WAITERS_PER_SLICE: usize = 128;
 
 /// The most answers about locks in one slice. After an outage thousands may come at once, and the task that gets an
 /// answer needs thirty times as long as the drain needs to deliver it.
 const ANSWERS_PER_SLICE: u32 = 64;
 
+/// The most log records that one slice passes to Python's `logging`.
 const RECORDS_PER_SLICE: usize = 64;
 
 struct Slice {
     started: Instant,
-    /// The same moment on the driver's clock, and the last reading of that clock.
+    /// `started` on the driver's clock.
     started_ns: u64,
+    /// The driver's clock at the last `read_clock`.
     now_ns: u64,
     steps: u32,
     is_over: bool,
@@ -87,8 +89,8 @@ fn nanoseconds(duration: Duration) -> u64 {
 pub fn run(this: &Bound<'_, Core>) -> PyResult<()> {
     let core = this.get();
     let Some(port) = core.port.get() else { return Ok(()) };
-    // This happens if `apply` runs another event loop, which then calls the drain. The outer call handles the
-    // completions.
+    // A drain is already running if `apply` runs another event loop, which then calls this function. The outer call
+    // handles the completions.
     if core.inside.is_draining.swap(true, Ordering::Relaxed) {
         return Ok(());
     }
@@ -111,7 +113,7 @@ struct Drain<'a> {
     core: &'a Core,
     port: &'a Port,
     slice: Slice,
-    /// Resolved futures whose tasks may propose again.
+    /// How many futures this slice has resolved whose tasks may propose again.
     resolved: usize,
     resolver: Resolver,
     lock_answers: u32,
@@ -194,7 +196,8 @@ impl Drain<'_> {
             let Some(completion) = backlog.completions.pop_front() else { return Ok(()) };
             self.slice.step();
             if !matches!(completion, Completion::Apply { .. }) {
-                // Tasks resume in the order in which their calls have ended.
+                // Tasks must resume in the order in which their calls have ended, so later proposals need a new
+                // resolver.
                 self.resolver = Resolver::default();
             }
             match completion {
@@ -382,7 +385,7 @@ impl Drain<'_> {
 
     fn fail(&self, py: Python<'_>, token: Token, failure: Failure) {
         if matches!(failure, Failure::Snapshot { .. }) && self.core.has_stopped_applying() {
-            return; // `Core::fail_all` says that the node has ended, which is why there is no snapshot
+            return; // `Core::fail_all` fails this call with the real reason: the node has ended
         }
         let waiter = self.core.state.lock().end_waiter(token, CallOutcome::of(&failure), self.slice.now_ns);
         let Some(waiter) = waiter else { return };
@@ -473,7 +476,7 @@ impl Drain<'_> {
     /// Resolves calls that wait for the applied index. Returns whether some are left for the next slice.
     fn resolve_cursor_waiters(&self, py: Python<'_>, applied: u64) -> bool {
         for woken in 0.. {
-            if woken == REACHED_PER_SLICE {
+            if woken == CURSOR_WAITERS_PER_SLICE {
                 return true;
             }
             let reached = {
@@ -507,7 +510,7 @@ impl Drain<'_> {
     }
 
     /// Resolves as many calls of `Core.wait_room` as there is room for proposals, in order. If the node is closing,
-    /// fails them all.
+    /// fails them all. Returns whether another slice is needed.
     fn admit_waiting(&mut self, py: Python<'_>) -> bool {
         let mut state = self.core.state.lock();
         if state.room_waiters.is_empty() {
@@ -524,8 +527,10 @@ impl Drain<'_> {
         }
         let settings = &self.core.settings;
         let fit = state.calls.room_left(settings.max_pending_proposals, settings.max_pending_bytes);
-        let admitted: Vec<_> = (0..fit.min(ADMITTED_PER_SLICE)).map_while(|_| state.room_waiters.pop_front()).collect();
-        // The resolved calls may not use their room. The next slice runs after their tasks, and resolves more.
+        let admitted: Vec<_> =
+            (0..fit.min(ROOM_WAITERS_PER_SLICE)).map_while(|_| state.room_waiters.pop_front()).collect();
+        // The tasks of the resolved calls might not propose, and so leave room. The next slice runs after their tasks,
+        // and resolves more.
         let has_more = !state.room_waiters.is_empty() && fit > 0;
         drop(state);
         self.resolved += admitted.len();

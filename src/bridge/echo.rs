@@ -1,8 +1,8 @@
 //! A driver without Raft, which "commits" every proposal immediately.
 //!
-//! It uses the same bridge as the real driver. Benchmarks measure with it what passing a call from asyncio to a thread
-//! and back costs, and tests run the Python classes alone. A single member leads from the start. With more members
-//! there is never a majority: calls wait for their deadlines.
+//! It uses the same bridge as the real driver. Benchmarks use it to measure the cost of passing a call from asyncio to
+//! a thread and back. Tests use it to run the Python classes alone. A single member leads from the start. With more
+//! members there is never a majority: calls wait for their deadlines.
 
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
@@ -268,7 +268,7 @@ impl Echo {
                 | Request::Follow
                 | Request::KeepSession
                 | Request::ApplicationAnswers(_) => {}
-                // It has no groups.
+                // The echo has no groups.
                 Request::OpenGroup { .. } | Request::OfferGroups { .. } | Request::Client(_) => {}
                 Request::TransferLeader { token, deadline_ns, .. } | Request::Change { token, deadline_ns, .. } => {
                     self.without_majority.push(Undecided { token, deadline_ns });

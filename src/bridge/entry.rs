@@ -58,7 +58,7 @@ impl Entry {
         }
     }
 
-    /// Whether this is an entry of `Node.propose` from before this replicated time.
+    /// Whether this entry comes from `Node.propose`, and its replicated time is before `timestamp_ns`.
     pub fn is_applications_before(&self, timestamp_ns: u64) -> bool {
         self.kind == CommandKind::Application as u8 && self.timestamp_ns < timestamp_ns
     }

@@ -8,8 +8,8 @@ use pyo3::PyTraverseError;
 
 use super::task_future::TaskFuture;
 
-/// An asyncio future, or an object with the methods `end(result, exception)` and `done()`: a [`TaskFuture`], or the call of
-/// a thread that waits.
+/// An asyncio future, or an object with the methods `end(result, exception)` and `done()`: a [`TaskFuture`], or the
+/// `call` of `Core.propose_for_thread`.
 pub type Future = Py<PyAny>;
 
 /// Creates, resolves and fails futures of one event loop, on its thread only.
@@ -75,7 +75,7 @@ impl Futures {
 
     /// Resolves `future`, unless its caller has cancelled it.
     pub fn resolve<'py>(&self, py: Python<'py>, future: &Bound<'py, PyAny>, value: impl IntoPyObject<'py>) {
-        let set = value.into_bound_py_any(py).and_then(|value| match self.is_asyncios(future) {
+        let set = value.into_bound_py_any(py).and_then(|value| match self.is_asyncio_future(future) {
             true => self.set_result.bind(py).call1((future, value)),
             false => future.call_method1("end", (value, py.None())),
         });
@@ -100,14 +100,14 @@ impl Futures {
     /// Fails `future`, unless its caller has cancelled it.
     pub fn fail<'py>(&self, py: Python<'py>, future: &Bound<'py, PyAny>, error: PyErr) {
         let error = error.into_value(py);
-        let set = match self.is_asyncios(future) {
+        let set = match self.is_asyncio_future(future) {
             true => self.set_exception.bind(py).call1((future, error)),
             false => future.call_method1("end", (py.None(), error)),
         };
         report(py, future, set);
     }
 
-    fn is_asyncios(&self, future: &Bound<'_, PyAny>) -> bool {
+    fn is_asyncio_future(&self, future: &Bound<'_, PyAny>) -> bool {
         future.get_type().is(&self.class)
     }
 

@@ -1,4 +1,5 @@
-//! `Groups`: the groups of a node besides the first one. Each has a `Core` of its own, which that of the node wakes.
+//! `Groups`: the groups of a node besides the first one. Each has a `Core` of its own, whose completions are handled
+//! when the event loop calls the node's `Core`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -24,7 +25,7 @@ use crate::port::{GroupListing, GroupOrder, Request};
 use crate::python::hints::FutureOf;
 use crate::transport::admin::groups::Filter;
 
-/// A group with its kind and name, and whether this node has a replica; a removed one without kind and name.
+/// A group's id, kind and name, and whether this node has a replica. Kind and name are `None` for a removed group.
 type ChangeRow = (GroupId, Option<String>, Option<String>, bool);
 
 /// The numbers of `Core`s that have something to do.
@@ -35,16 +36,17 @@ pub type WokenGroups = Mutex<BTreeSet<u64>>;
 pub struct GroupCores {
     woken: Arc<WokenGroups>,
     cores: Mutex<BTreeMap<u64, Py<Core>>>,
-    /// The last one that was served. The next one is served first, so that a busy group delays no other for long.
+    /// The number of the `Core` that was served last. The next number is served first, so that a busy group delays no
+    /// other for long.
     last_served: AtomicU64,
-    /// The callable that learns of created and removed groups.
+    /// The callback of `Groups.follow`, for created and removed groups.
     follower: OnceLock<Py<PyAny>>,
-    /// What it has missed.
+    /// The changes from before `follower` was set.
     missed: Mutex<Vec<ChangeRow>>,
 }
 
 impl GroupCores {
-    /// A group was created or removed.
+    /// Reports a created, moved or removed group to the callback of `Groups.follow`.
     pub fn changed(&self, py: Python<'_>, change: ChangeRow) {
         let Some(follower) = self.follower.get() else { return self.missed.lock().push(change) };
         if let Err(error) = follower.call1(py, change) {
@@ -69,7 +71,7 @@ impl GroupCores {
         self.cores.try_lock().map_or(Ok(()), |cores| cores.values().try_for_each(|core| visit.call(core)))
     }
 
-    /// Lets go of the groups, which may refer to what refers to this node.
+    /// Releases the groups' `Core`s, which may be in a reference cycle with this node.
     pub fn clear(&self) {
         let cores = self.cores.try_lock().map(|mut cores| std::mem::take(&mut *cores));
         drop(cores);
@@ -85,8 +87,8 @@ impl GroupCores {
     }
 }
 
-/// A new number for the `Core` of a group. It is not the group's: a group can get another `Core` before the last one has
-/// handled its end.
+/// A new number for the `Core` of a group. It is not the group's id: a group can get another `Core` before the last one
+/// has handled its end.
 pub fn next_number() -> u64 {
     static BEGUN: AtomicU64 = AtomicU64::new(1);
     BEGUN.fetch_add(1, Ordering::Relaxed)
@@ -97,7 +99,7 @@ pub fn next_number() -> u64 {
 pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
     let (py, core) = (this.py(), this.get());
     let (groups, began) = (&core.groups, Instant::now());
-    // The event loop calls this for the last time.
+    // Once the node has stopped, the event loop does not call this function again.
     let is_last = core.state.lock().lifecycle.phase == Phase::Stopped;
     let mut outcome = Ok(());
     while let Some(group) = groups.next() {
@@ -118,7 +120,7 @@ pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
         }
     }
     if is_last {
-        // The driver ended before it got to know these, or an error before their turn is for the event loop.
+        // Groups are left if the driver ended before it opened them, or if an error ended the loop above.
         let reason = core.state.lock().lifecycle.failure.as_ref().map(|(reason, _)| reason.clone());
         let left = std::mem::take(&mut *groups.cores.lock());
         for left in left.into_values() {
@@ -146,7 +148,7 @@ impl Groups {
         Self { core }
     }
 
-    /// Call `follower` for each group that exists or is created, with its number, kind and name, and whether this node has
+    /// Call `follower` for each group that exists or is created, with its id, kind and name, and whether this node has
     /// a copy. It is called again if the copy moves. For a removed group, kind and name are None. Call this once.
     fn follow(&self, py: Python<'_>, follower: Py<PyAny>) -> PyResult<()> {
         let core = self.core.get();
@@ -157,25 +159,25 @@ impl Groups {
         Ok(())
     }
 
-    /// From now on, clients of this node can use the groups of this kind. So many members are to have a copy of each that
-    /// they create; 0 means all.
+    /// From now on, clients of this node can use the groups of this kind. A group that they create has a copy on
+    /// `replicas` members; 0 means all.
     #[pyo3(signature = (kind: "str", replicas: "int"))]
     fn offer(&self, py: Python<'_>, kind: String, replicas: u64) -> PyResult<()> {
         self.core.get().running(py)?.inbox.request(Request::OfferGroups { kind, replicas });
         Ok(())
     }
 
-    /// Create the group of this kind and name. The future resolves with its number, also if it exists, or with 0 if
-    /// there are too many groups. So many members are to have a copy; 0 means all. Raises ValueError if `kind` or
-    /// `name` is empty or longer than 255 bytes.
+    /// Create the group of this kind and name. The future resolves with its id, also if it exists, or with 0 if there
+    /// are too many groups. `replicas` members get a copy; 0 means all. Raises ValueError if `kind` or `name` is empty
+    /// or longer than 255 bytes.
     #[pyo3(signature = (kind: "str", name: "str", replicas: "int" = 0))]
     fn create<'py>(&self, py: Python<'py>, kind: String, name: String, replicas: u64) -> PyResult<FutureOf<'py, u64>> {
         check_texts(&kind, &name).map_err(PyValueError::new_err)?;
         self.propose(py, &TableAction::Create { kind, name, replicas })
     }
 
-    /// Remove the group of this kind and name with its state. The future resolves with its number, or with 0 if there is
-    /// none.
+    /// Remove the group of this kind and name with its state. The future resolves with its id, or with 0 if there is no
+    /// such group.
     #[pyo3(signature = (kind: "str", name: "str"))]
     fn remove<'py>(&self, py: Python<'py>, kind: String, name: String) -> PyResult<FutureOf<'py, u64>> {
         self.propose(py, &TableAction::RemoveNamed { kind, name })
@@ -205,8 +207,8 @@ impl Groups {
         })
     }
 
-    /// Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. Errors call the group
-    /// `name`. Call this once for each group. The group's `Core` ends with that of the node.
+    /// Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. `name` is the group's
+    /// name in errors. Call this once for each group. The group's `Core` ends with that of the node.
     #[pyo3(signature = (
         group: "int", name: "str", state_machine, batch: "bool" = false, snapshots: "bool" = false
     ))]

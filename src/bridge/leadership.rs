@@ -20,7 +20,7 @@ pub struct ObservedLeadership {
 }
 
 impl ObservedLeadership {
-    /// Sets what the driver reports. Returns whether [`Self::view`] has changed.
+    /// Stores the leadership that the driver reports. Returns whether [`Self::view`] has changed.
     pub fn set(&mut self, newest: Leadership, applied: u64) -> bool {
         if newest.leader.is_some() && newest.leader != self.last_leader {
             self.last_leader = newest.leader;

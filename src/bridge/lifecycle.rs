@@ -171,18 +171,20 @@ impl Core {
         self.end(py, fatal);
     }
 
-    /// The driver has ended. `reason` says why, if it was not asked to.
+    /// Marks the node as stopped and fails all calls, because the driver has ended. `reason` is `None` if the driver
+    /// was asked to end.
     pub(super) fn end(&self, py: Python<'_>, reason: Option<Fatal>) {
         self.unwatch(py);
         let mut state = self.state.lock();
-        // Before the pending calls fail: a call that another thread makes after that would wait for ever.
+        // Set the phase first: a call that another thread adds after `fail_all` would wait for ever.
         state.lifecycle.phase = Phase::Stopped;
         state.lifecycle.join_until = Some(Instant::now() + JOIN_TIMEOUT);
         drop(state);
         self.fail_all(py, reason.map(|reason| (reason, None)));
     }
 
-    /// The node of this group has ended: what is left is applied only within the time that the node had for closing.
+    /// Closes this group because its `node` has ended. Remaining entries are applied only until the node's deadline for
+    /// closing.
     pub(super) fn close_with(&self, node: &Self) {
         let until = node.state.lock().lifecycle.drain_until.unwrap_or_else(Instant::now);
         let mut state = self.state.lock();
@@ -248,7 +250,8 @@ impl Core {
         Ok(())
     }
 
-    /// Completes `close` when the driver's thread has ended or `JOIN_TIMEOUT` is over. Before, schedules the next check.
+    /// Completes `close` when the driver's thread has ended or `JOIN_TIMEOUT` is over. Until then, schedules the next
+    /// check.
     pub(super) fn reap(this: &Bound<'_, Self>) -> PyResult<()> {
         let (py, core) = (this.py(), this.get());
         let mut state = core.state.lock();

@@ -91,7 +91,7 @@ impl LogQueue {
         self.records.lock().is_empty()
     }
 
-    /// The oldest record, or one that counts the dropped ones.
+    /// Removes the oldest record. If the queue is empty and records were dropped, returns a warning with their number.
     fn pop(&self) -> Option<LogRecord> {
         if let Some(record) = self.records.lock().pop_front() {
             return Some(record);

@@ -25,8 +25,8 @@ pub struct LoopWaker {
 enum Target {
     /// With a file descriptor for `loop.add_reader`, which is readable while the waker is set.
     Descriptor(Descriptor),
-    /// For a group: the loop calls the `_drain` of its node, which calls that of the group's `Core`, which has this
-    /// number.
+    /// For a group: the number of its `Core`, and the node's waker and set of woken groups. The node's `_drain` handles
+    /// the completions of the groups in that set.
     OfGroup(u64, Arc<LoopWaker>, Arc<WokenGroups>),
 }
 
@@ -36,7 +36,7 @@ impl LoopWaker {
         Ok(Self { target: Target::Descriptor(Descriptor::new()?), thread: OnceLock::new() })
     }
 
-    /// The waker of a group, which uses that of its node.
+    /// A waker for a group. It wakes the loop through the waker of its node.
     pub fn of_group(number: u64, node: Arc<Self>, woken: Arc<WokenGroups>) -> Self {
         Self { target: Target::OfGroup(number, node, woken), thread: OnceLock::new() }
     }
@@ -136,8 +136,8 @@ impl WakerThread {
 /// How long the interpreter waits at its exit for attached threads.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many of the wakers' threads are attached to the interpreter (have the GIL or wait for it), and whether it is
-/// about to exit.
+/// How many of the wakers' threads are attached to the interpreter (have the GIL or wait for it), and whether the
+/// interpreter is about to exit.
 ///
 /// While the interpreter exits, it ends each thread that tries to take the GIL, which aborts the process if that thread
 /// runs Rust code. So once the `atexit` handlers run, no more threads attach, and the attached ones get time to detach.

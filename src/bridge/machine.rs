@@ -43,11 +43,11 @@ pub struct Machine {
     pub group: Option<String>,
 }
 
-/// The user's own `apply`, if `object` is a `ComparedMachine`. That only passes the application's entries on until the next
-/// comparison is due, so these skip it.
+/// Saves a Python call if `Machine::object` is a `ComparedMachine`. Until the next comparison of the state is due, that
+/// wrapper only forwards the entries of `Node.propose`. So they go directly to the user's own `apply`.
 struct Shortcut {
     apply: Py<PyAny>,
-    /// `ComparedMachine.copies.due_ns`, which only its own calls change.
+    /// A copy of `ComparedMachine.copies.due_ns`, which changes only in the wrapper's `apply` and `restore`.
     due_ns: AtomicU64,
 }
 
@@ -90,8 +90,8 @@ impl Machine {
             Err(error) => (intern!(py, "of_error"), error.value(py).clone().into_any()),
         };
         let encoded = self.outcomes.bind(py).call_method1(method, (value,));
-        // This fails only if memory is exhausted. The client then gets an empty answer, which means that its result is
-        // lost.
+        // This fails only if memory is exhausted, or a signal handler raises. The client then gets an empty answer,
+        // which means that its result is lost.
         encoded.and_then(|encoded| self.limit_length(&encoded)).unwrap_or_default()
     }
 
@@ -105,7 +105,8 @@ impl Machine {
         Ok(encoded.cast::<PyBytes>()?.as_bytes().to_vec())
     }
 
-    /// What a failure has stopped, and what must start again: the other groups of a node continue.
+    /// Two phrases for an error message: what the failure has stopped, and what the user must start again. A failure in
+    /// a group stops only that group.
     fn stopped(&self) -> (String, &'static str) {
         match &self.group {
             Some(group) => (format!("this node's copy of {group} has stopped"), "the node"),
@@ -123,7 +124,7 @@ impl Machine {
         ApplyFailed { message, cause: Some(error) }
     }
 
-    fn no_entry(&self, index: u64, error: PyErr) -> ApplyFailed {
+    fn not_converted(&self, index: u64, error: PyErr) -> ApplyFailed {
         let (stopped, it) = self.stopped();
         let message = format!(
             "the entry at index {index} could not be converted for apply, so {stopped}: see the cause, and start {it} \
@@ -149,11 +150,11 @@ impl Machine {
     ///
     /// If `apply` raises an `Exception`, that is the entry's result, because it is the same on every replica. Some
     /// exceptions leave the entry unapplied instead: those that depend on the replica (no memory, no stack, a failed
-    /// system call, or a group with one of these), and those not meant for `apply` (KeyboardInterrupt). If `apply`
-    /// returns an awaitable, the result is a TypeError, because no replica awaits it.
+    /// system call, or an exception group with one of these), and those not meant for `apply` (KeyboardInterrupt). If
+    /// `apply` returns an awaitable, the result is a TypeError, because no replica awaits it.
     pub fn apply<'py>(&self, py: Python<'py>, applied: &Applied) -> Result<ApplyOutcome<'py>, ApplyFailed> {
-        let entry =
-            Bound::new(py, Entry::from_applied(py, applied)).map_err(|error| self.no_entry(applied.index, error))?;
+        let entry = Bound::new(py, Entry::from_applied(py, applied))
+            .map_err(|error| self.not_converted(applied.index, error))?;
         let is_plain =
             |shortcut: &&Shortcut| entry.get().is_applications_before(shortcut.due_ns.load(Ordering::Relaxed));
         let returned = match self.shortcut.as_ref().filter(is_plain) {
@@ -185,7 +186,7 @@ impl Machine {
     pub fn apply_batch<'py>(&self, py: Python<'py>, batch: &[Applied]) -> Result<Vec<ApplyOutcome<'py>>, ApplyFailed> {
         let first = batch.first().map_or(0, |applied| applied.index);
         let entries = batch.iter().map(|applied| Entry::from_applied(py, applied));
-        let entries = PyList::new(py, entries.collect::<Vec<_>>()).map_err(|error| self.no_entry(first, error))?;
+        let entries = PyList::new(py, entries.collect::<Vec<_>>()).map_err(|error| self.not_converted(first, error))?;
         let returned =
             self.call.bind(py).call1((entries,)).map_err(|error| self.not_applied(py, "apply_batch", first, error))?;
         if is_awaitable(&returned) {
@@ -294,7 +295,7 @@ fn describe(py: Python<'_>, error: &PyErr) -> String {
     }
 }
 
-/// Whether `error` is the same on every replica. For a group, this must hold for all exceptions in it.
+/// Whether `error` is the same on every replica. For an exception group, this must hold for all exceptions in it.
 fn is_result(py: Python<'_>, error: &PyErr) -> bool {
     let mut to_check = vec![error.value(py).clone().into_any()];
     while let Some(error) = to_check.pop() {

@@ -5,7 +5,7 @@
 //! | [`core`] | `Core`, the class behind `aioraft.Node`: checks a call, creates its future, and sends it to the driver |
 //! | `lifecycle` | the phases of a `Core`: connects it to its event loop, and stops it |
 //! | [`drain`] | handles the driver's messages (completions) on the loop's thread, in bounded slices |
-//! | [`machine`] | calls the user's state machine, and sorts its results and exceptions |
+//! | [`machine`] | calls the user's state machine, and decides which exceptions stop the node |
 //! | [`capture`], [`chunks`] | `Capture` and `Chunks`: a snapshot that Python writes, and one that it reads |
 //! | [`state`], [`calls`], [`slab`], [`cursor_waiters`], [`leadership`] | pending calls, and what they wait for |
 //! | [`call_queue`] | passes calls of other threads to an event loop |
@@ -13,7 +13,7 @@
 //! | [`futures`] | creates, resolves and fails asyncio futures |
 //! | [`task_future`] | a cheaper future for proposals, whose tasks resume together |
 //! | [`outbox`] | batches proposals that are made together |
-//! | [`loop_waker`], [`descriptor`] | wakes the loop, with a file descriptor that it watches or a thread that calls `call_soon_threadsafe` |
+//! | [`loop_waker`], [`descriptor`] | wakes the loop, through a file descriptor or a helper thread |
 //! | [`owner`] | checks that a call comes from the thread, process and interpreter that created the node |
 //! | [`entry`] | `Entry` |
 //! | [`row_digest`] | the digest of a `Table`'s rows |
@@ -23,7 +23,7 @@
 //! | [`status`], [`metrics`], [`locks`], [`group_rows`], [`errors`] | conversions to Python |
 //! | [`admin`] | `AdminClient`: an operator's requests to a node |
 //! | [`inspect`], [`recover`] | reads a data directory without a node, or makes its node the only member |
-//! | [`restore`] | starts a new cluster from a backup |
+//! | [`restore`] | starts a new cluster from a backup, or reads a backup |
 //! | [`logging`] | passes tracing and slog events to Python's `logging` |
 //! | [`start`] | starts a driver |
 //! | [`groups`] | `Groups`: the groups of a node besides the first one |

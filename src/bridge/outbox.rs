@@ -51,7 +51,8 @@ impl Outbox {
         Next::Schedule
     }
 
-    /// Adds a proposal of another thread to the batch that is under way. Without one, returns it, to be sent.
+    /// Adds a proposal of another thread to the current batch. If there is no batch, or it is full, returns the
+    /// proposal, which the caller must send.
     pub fn join(&mut self, proposal: Proposal) -> Option<Proposal> {
         if !self.is_batching || self.batch.len() + 1 >= BATCH_MAX {
             return Some(proposal);
@@ -60,8 +61,8 @@ impl Outbox {
         None
     }
 
-    /// Called at the end of a drain. `expects_more` says that it has resolved several futures. Returns whether the
-    /// caller must schedule a flush.
+    /// Called at the end of a drain. `expects_more` says that the drain has resolved several futures. Returns whether
+    /// the caller must schedule a flush.
     pub fn drained(&mut self, expects_more: bool) -> bool {
         self.has_sent_one = false;
         expects_more && !std::mem::replace(&mut self.is_batching, true)

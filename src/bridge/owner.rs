@@ -13,7 +13,8 @@ use pyo3::types::{PyCFunction, PyDict, PyTuple};
 
 use crate::inherited;
 
-/// The number of forks between the first process and this one. It distinguishes them without a system call.
+/// The number of forks between the first process and this one. It distinguishes a child from its parent without a
+/// system call.
 static FORKS: AtomicU32 = AtomicU32::new(0);
 
 /// The interpreter that imported this module first, or [`NO_INTERPRETER`].

@@ -44,8 +44,8 @@ pub fn restore<'py>(
     Ok(Figures(dict))
 }
 
-/// Return the chunks of the first group's application in a backup, after checking every byte, or with `other` those of the
-/// first one of the other groups. Private: use `aioraft export`.
+/// Check every byte of a backup, and return the chunks of the application's state in the first group. With `other`,
+/// return those of the next group in the backup instead. Private: use `aioraft export`.
 ///
 /// Releases the GIL. Raises RaftError if the backup is incomplete or damaged, or has no other group.
 #[pyfunction]

@@ -40,7 +40,7 @@ impl RowDigest {
         keys.iter().zip(values).try_for_each(|(key, value)| self.change(&key, None, Some(value.cast()?)))
     }
 
-    /// Return the sum of all checksums, and the same after each was multiplied by its row's number.
+    /// Return the sum of the rows' checksums, and the sum of each checksum times its row's number.
     fn numbers(&self) -> (i128, i128) {
         (self.sum, self.moment)
     }
@@ -51,7 +51,8 @@ impl RowDigest {
     }
 }
 
-/// A hash of the key, which is nearly always different for two rows. `Table._key_of` computes the same.
+/// A row's number: a hash of its key, which nearly always differs between two rows. `Table._key_of` computes the same
+/// hash.
 fn row_number(key: &Bound<'_, PyAny>) -> PyResult<u32> {
     let text = key.str()?;
     if let Ok(text) = text.to_str() {

@@ -36,11 +36,11 @@ pub struct CursorWaiter {
 
 /// The result of a call that has waited for the application.
 pub enum CursorResult {
-    /// That of a read barrier, its read index. The second number is its start.
+    /// For a read barrier: its read index, and the time at which it began.
     Barrier(u64, u64),
-    /// That of a call which only waits: None.
+    /// For a call that only waits: None.
     Nothing,
-    /// That of a call about locks or timers.
+    /// For a call about locks, timers or groups: the cluster's answer.
     ClaimAnswer(ClaimAnswer),
 }
 

@@ -57,8 +57,8 @@ impl World {
     /// gets the result of each entry, in order. `replica.refuse(message, error)` is called if the node stops because it
     /// could not apply the next entry.
     ///
-    /// Exceptions of `guest`, `settle`, `refuse` and signal handlers end the simulation and are raised here. So are
-    /// those of `apply` that are not an Exception. Raises RaftError for a fault of aioraft itself.
+    /// Exceptions of `guest`, `settle`, `refuse` and signal handlers end the simulation and are raised here. So does a
+    /// BaseException of `apply` that is not an Exception. Raises RaftError for a fault of aioraft itself.
     #[pyo3(signature = (guest, record: "bool" = false))]
     fn run<'py>(&self, guest: &Bound<'py, PyAny>, record: bool) -> PyResult<Figures<'py>> {
         let py = guest.py();

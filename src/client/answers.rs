@@ -1,4 +1,4 @@
-//! Handles the host's answers.
+//! Handles the answers of the host, the node that serves this client.
 
 use prost::Message as _;
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ use crate::transport::wire::{printable, FrameKind, WireError};
 /// The reason of a failure when an answer cannot be decoded.
 const UNREADABLE: &str = "the answer cannot be decoded: does the node run another version of aioraft?";
 
-/// The failure of a question about the holders of locks, if the host's version does not know it. The question is not
+/// The failure of a call that lists the holders of locks, if the host's version lacks that request. The call is not
 /// sent, because such a host would close the connection.
 pub(super) fn locks_unsupported(host: NodeId) -> Failure {
     let reason = format!("node {host} runs a version that cannot list the holders of locks: upgrade it");
@@ -260,8 +260,8 @@ impl Client {
         }
     }
 
-    /// Looks for another host if this one has had no leader for a while: it may be cut off from those that have one. The
-    /// client's session would end there, and its locks with it.
+    /// Looks for another host if this one has had no leader for a while: it may be cut off from the majority. If the
+    /// client stayed, its session would expire, and its locks with it.
     fn check_leader(&self, host: &mut Host, status: &Status) {
         let (now, timeout) = (Instant::now(), self.options.dialling.silence_timeout);
         if host.health.note_leader(status.leader != 0, now, timeout) {
@@ -270,7 +270,8 @@ impl Client {
         }
     }
 
-    /// There is no host, and what the last one said of the leader may no longer hold.
+    /// Shows in the status that there is no host. Clears the leader too, because the last host's report may be
+    /// outdated.
     pub(super) fn show_disconnected(&self) {
         let mut status = self.application.port.status.lock();
         status.leader = None;

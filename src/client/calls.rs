@@ -1,5 +1,5 @@
-//! Pending calls that are not proposals. A host forgets them when the connection ends, so they are sent again to each
-//! new host.
+//! Pending calls that are not proposals. The host, the node that serves this client, forgets them when the connection
+//! ends, so they are sent again to each new host.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::engine::command::CommandKind;
 use crate::port::{ClaimId, Token, Until};
 use crate::transport::client::messages::{ClientAsk, ClientRequest};
 
-/// The content of a call: an [`ClientAsk`] that owns its data.
+/// What a call asks of the host: a [`ClientAsk`] that owns its data.
 #[derive(Debug)]
 pub enum Question {
     Barrier,
@@ -52,7 +52,7 @@ pub struct Calls {
     pending: BTreeMap<u64, PendingCall>,
     /// Number of the first call that was not sent on this connection.
     unsent: u64,
-    /// Earlier calls that are sent once the host has reported that it can answer them.
+    /// Calls before `unsent` that list the holders of locks. They are sent once the host reports that it supports them.
     held_back: Vec<u64>,
     /// No deadline is earlier than this.
     next_deadline_ns: u64,

@@ -11,7 +11,7 @@ pub struct Deliveries {
     result_bytes: usize,
     /// The index up to which the results are complete.
     through: u64,
-    /// The application's cursor after the last completion.
+    /// The value of `through` in the last [`Completion::Apply`].
     delivered_through: u64,
 }
 
@@ -38,7 +38,7 @@ impl Deliveries {
         self.completions.push(completion);
     }
 
-    /// Everything for the application. The caller must remove it from the list.
+    /// All completions for the application, including the results. The caller must empty the list.
     pub fn all(&mut self) -> &mut Vec<Completion> {
         self.put_results();
         &mut self.completions

@@ -1,4 +1,4 @@
-//! Decides which node to dial next, and when.
+//! Decides which node to dial next, and when. The node that serves the client is its *host*.
 
 use std::time::Duration;
 
@@ -22,15 +22,16 @@ const AVOIDED: Duration = Duration::from_secs(60);
 /// After a connection that has lasted this long, the next host is dialled without a pause.
 const STABLE: Duration = Duration::from_secs(1);
 
-/// The most addresses, with those that nodes have sent.
+/// The most addresses that a client keeps, including those that nodes have sent.
 const ADDRESSES_MAX: usize = 64;
 
-/// After as many rounds in which all addresses have failed, the members that the last host has reported are tried too.
-const ROUNDS_ALONE: usize = 10;
+/// After this many rounds in which all addresses have failed, the members that the last host has reported are tried
+/// too.
+const ROUNDS_BEFORE_MEMBERS: usize = 10;
 
 /// The nodes that a client knows.
 pub struct Hosts {
-    /// Those that the application has given, then those that nodes have sent, oldest first.
+    /// The addresses that the application has given, then those that nodes have sent, oldest first.
     addresses: Vec<Address>,
     given: usize,
     next: usize,
@@ -75,7 +76,8 @@ impl Hosts {
         self.addresses.get(at).cloned()
     }
 
-    /// Adds addresses that a node has sent, if they are new. They take the place of older ones.
+    /// Adds addresses that a node has sent, if they are new. If the list is full, they replace the oldest addresses
+    /// that nodes have sent.
     pub fn learn(&mut self, addresses: impl IntoIterator<Item = Address>) {
         for address in addresses {
             if self.given >= ADDRESSES_MAX || self.addresses.contains(&address) {
@@ -88,10 +90,11 @@ impl Hosts {
         }
     }
 
-    /// Whether the members that the last host has reported should be tried, since all known addresses have failed. This
-    /// process may not reach them, as from outside of a private network. So it tries them late, unless it has reached one.
+    /// Whether the members that the last host has reported should be tried, since all known addresses have failed. The
+    /// members' addresses may be unreachable, for example from outside a private network. So the client waits for
+    /// [`ROUNDS_BEFORE_MEMBERS`] rounds, or for one if it has already learned an address.
     pub fn needs_members(&self) -> bool {
-        let rounds = if self.addresses.len() > self.given { 1 } else { ROUNDS_ALONE };
+        let rounds = if self.addresses.len() > self.given { 1 } else { ROUNDS_BEFORE_MEMBERS };
         self.failed >= rounds * self.addresses.len()
     }
 
@@ -173,7 +176,7 @@ mod tests {
         let now = Instant::now();
         let mut hosts = hosts(1, now);
         let rounds = |hosts: &mut Hosts| (1..).find(|_| hosts.failed(now) && hosts.needs_members());
-        assert_eq!(rounds(&mut hosts), Some(ROUNDS_ALONE));
+        assert_eq!(rounds(&mut hosts), Some(ROUNDS_BEFORE_MEMBERS));
         hosts.lost(now, now);
         hosts.learn(tcp("1"));
         assert_eq!(rounds(&mut hosts), Some(2), "both have failed");

@@ -1,4 +1,4 @@
-//! The connections to the host, and to the next host.
+//! The connections to the host, the node that serves this client, and to the next host.
 
 use std::future::{poll_fn, Future};
 use std::io;
@@ -79,15 +79,15 @@ pub struct Host {
     pub health: HostHealth,
     /// The requested session, or 0 for a new one.
     pub session: u64,
-    /// The longest payload that it accepts in a proposal.
+    /// The longest payload that the host accepts in a proposal.
     pub payload_bytes_max: u64,
-    /// The last floor that was sent to it: all proposals with lower numbers have an outcome.
+    /// The last floor that was sent to the host. All proposals with numbers below the floor have an outcome.
     pub floor: u64,
     /// When the oldest unanswered heartbeat was sent. Whatever arrives counts as an answer.
     pub unanswered_since: Option<Instant>,
     /// When to send the next heartbeat.
     pub heartbeat: Instant,
-    /// Whether it answers questions about the holders of locks; `None` until it has reported that.
+    /// Whether the host can list the holders of locks; `None` until it has reported that.
     pub lists_locks: Option<bool>,
 }
 
@@ -96,16 +96,16 @@ pub struct Host {
 pub struct HostHealth {
     /// The host closes, or cannot serve this client: another host is needed.
     pub cannot_serve: bool,
-    /// Since when it has reported no leader.
+    /// Since when the host has reported no leader.
     pub leaderless_since: Option<Instant>,
-    /// It has reported none for so long that it may be cut off from the others.
+    /// The host has reported no leader for so long that it may be cut off from the other nodes.
     pub lacks_leader: bool,
-    /// The index at which its application has made no progress, and since when.
+    /// The applied index at which the host's application makes no progress, and since when.
     pub stuck_at: Option<(u64, Instant)>,
 }
 
 impl HostHealth {
-    /// Notes whether the host reports a leader. Returns true if it has just been without one for `timeout`.
+    /// Notes whether the host reports a leader. Returns true once, when the time without a leader reaches `timeout`.
     pub fn note_leader(&mut self, has_leader: bool, now: Instant, timeout: Duration) -> bool {
         self.leaderless_since = (!has_leader).then(|| self.leaderless_since.unwrap_or(now));
         let lacks_leader = self.leaderless_since.is_some_and(|since| now.duration_since(since) >= timeout);

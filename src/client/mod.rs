@@ -1,9 +1,9 @@
-//! A client: a process that is not a node, but uses the cluster as one does.
+//! A client: a process that is not a node, but uses the cluster as a node does.
 //!
 //! The application talks to a client through the same [`Port`](crate::port::Port) as to a node's driver. One node of
-//! the cluster, its *host*, proposes the client's commands, and the host's application computes the results. The client
-//! keeps each call until it has an outcome. If the host changes, the client sends all pending calls to the new one, in
-//! order. Replicas know the client's session and skip repeated commands.
+//! the cluster, the client's *host*, proposes the client's commands, and the host's application computes the results.
+//! The client keeps each call until it has an outcome. If the host changes, the client sends all pending calls to the
+//! new one, in order. Replicas know the client's session and skip repeated commands.
 //!
 //! | file | content |
 //! |---|---|
@@ -48,7 +48,8 @@ pub fn spawn(options: ClientOptions, application: Box<dyn Wake>) -> Result<Spawn
     thread::spawn(start, |port, wake| session::Client::new(options, port, wake).run())
 }
 
-/// As [`spawn`], but on the thread of a node or of another client, which must be sent the returned value.
+/// As [`spawn`], but for the thread of a node or of another client. The caller must send the [`UnstartedClient`] to
+/// that thread.
 pub fn beside(options: ClientOptions, application: Box<dyn Wake>) -> (Port, UnstartedClient) {
     thread::beside(status(), application, |port, wake| session::Client::new(options, port, wake).run())
 }

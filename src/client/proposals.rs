@@ -89,8 +89,8 @@ impl Proposals {
         None
     }
 
-    /// Whether [`Self::send_next`] has proposals to look at, which may all have ended. Replicas remember only [`WINDOW`]
-    /// numbers from the oldest pending one on, so later proposals must wait.
+    /// Whether [`Self::send_next`] has slots left to check. Their proposals may all have ended. Replicas remember only
+    /// [`WINDOW`] numbers from the oldest pending one on, so later proposals must wait.
     pub fn has_unsent(&self) -> bool {
         self.unsent < self.first + (self.pending.len() as u64).min(WINDOW)
     }

@@ -1,4 +1,5 @@
-//! The client's loop. Each round takes calls from the application, sends them to the host, and passes the results on.
+//! The client's loop. Each round takes calls from the application, sends them to the host (the node that serves this
+//! client), and passes the results on.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -70,7 +71,7 @@ pub(super) struct OwnSession {
     pub is_following: bool,
     /// Whether a session was ever open.
     pub has_started: bool,
-    /// Whether it outlives the client. See [`Request::KeepSession`].
+    /// Whether the session outlives the client. See [`Request::KeepSession`].
     pub is_kept: bool,
 }
 
@@ -303,8 +304,8 @@ impl Client {
         self.links.dialling = Some((address, Box::pin(async move { dialling.dial(&target).await })));
     }
 
-    /// Adds the addresses of the members that the last host has reported, except for `host`. A client that was given
-    /// only local sockets keeps to them.
+    /// Adds the addresses of the members that the last host has reported, except for `host`. Adds none if the client
+    /// was given only local sockets.
     fn learn_members(&mut self, host: Option<NodeId>) {
         if !self.options.addresses.iter().any(|given| matches!(given, Address::Tcp(_))) {
             return;
@@ -521,9 +522,9 @@ impl Client {
         self.dials_at().map_or(until, |due| until.min(due))
     }
 
-    /// Whether the client closes, and has all expected answers or no time left.
+    /// Whether the client is closing, and has all expected answers or no time left.
     fn is_drained(&self) -> bool {
-        // In this order: a client that does not close need not look through its calls.
+        // In this order: a client that is not closing need not look through its calls.
         self.closing_ns
             .is_some_and(|until| now_ns() >= until || !(self.proposals.len() > 0 || self.calls.expect_answers()))
     }

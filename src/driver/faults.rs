@@ -184,7 +184,7 @@ impl Arrivals {
     }
 }
 
-/// The pause before a report that must arrive is delivered again.
+/// How long a [`NetworkEvent::Formation`] is delayed each time that it would be lost.
 const RESEND: Duration = Duration::from_millis(50);
 
 /// Returns the node that sent this event; `None` for events that this node has detected itself.

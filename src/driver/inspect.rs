@@ -26,7 +26,7 @@ use crate::storage::disk::{self, LogContents};
 use crate::storage::snapshot;
 use crate::storage::{GroupState, LogReader, StorageError};
 
-/// How often a data directory is read at most, if a running node changes its files meanwhile.
+/// The most attempts to read a data directory, if a running node changes its files meanwhile.
 const ATTEMPTS: u32 = 5;
 
 /// The most bytes of entries that are read at a time.
@@ -174,7 +174,8 @@ impl Report {
         let former_table = snapshot.as_ref().map(|(_, meta)| meta.groups.clone());
         // Applies the committed entries as a start does, unless the log is damaged.
         if self.damage.is_empty() {
-            // A group has a log only after the entry that created it was committed, which may not be noted yet (rule G1).
+            // A group's id is the index of the entry that created it (rule G1). If the group has a log, that entry is
+            // committed, even if the stored commit index is lower.
             let created = log.groups.keys().next_back().copied().filter(|group| *group <= state.last_index);
             state.hard_state.commit = state.hard_state.commit.max(created.unwrap_or(0));
             if let Some(record @ NodeRecord { stage: FormationStage::Formed(founders), .. }) = &self.node {

@@ -42,8 +42,8 @@ _one_at_a_time = threading.RLock()
 class SimulationError(AssertionError):
     """A simulated state machine failed a check.
 
-    `seed` repeats the simulated cluster that failed. `check` says what must hold, and `entry` is the first entry at
-    which it does not, if there is one.
+    `seed` repeats the simulated cluster that failed. `check` names the violated property, and `entry` is the first
+    entry that violates it, if there is one.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class SimulationError(AssertionError):
         super().__init__(f"with seed {seed} this does not hold: {check}{at}\n{details}\nTo run it again: {again}")
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle it with its transcript, since another process may lack what repeats the simulation."""
+        """Pickle the error with its transcript, since another process may be unable to repeat the simulation."""
         make = functools.partial(
             SimulationError,
             self.check,
@@ -94,9 +94,9 @@ class SimulationReport:
     took: float
     """Real seconds."""
     lives: int
-    """Simulated clusters, one after the other, for a virtual minute each."""
+    """How many clusters were simulated, one after the other, for a virtual minute each."""
     entries: int
-    """Entries in their logs."""
+    """Entries in the logs of these clusters."""
     applied: int
     """Entries that the replicas have applied. Each applies every entry, and after a restart all of them again."""
     starts: int
@@ -153,7 +153,7 @@ class Simulation(Generic[R]):
     report = Simulation(1, 3, Stock, command=lambda rng: b'["bolt", %d]' % rng.randrange(9)).run(seconds=600)
     ```
 
-    The seed decides what happens in it: crashes, power failures, partitions, broken connections, slow and failing
+    The seed decides all events: crashes, power failures, partitions, broken connections, slow and failing
     disks, blocked applications, elections, and the commands with their times. `factory` makes a new state machine for
     each start of a node. `command` returns the next command, and may choose it only with the `random.Random` that it
     gets; or it is a sequence of commands to choose from. docs/testing.md says what is checked.
@@ -190,9 +190,9 @@ class Simulation(Generic[R]):
     def run(self, *, seconds: float = LIFE) -> SimulationReport:
         """Simulate this many virtual seconds, and return the figures. Raises `SimulationError` if a check fails.
 
-        The time is rounded up to whole minutes, and each minute simulates a new cluster. It runs with faults most of
-        the time and then without, and at the end its replicas are compared. Each cluster has a seed of its own, which
-        an error names. Ctrl-C ends the simulation within a moment.
+        The time is rounded up to whole minutes, and each minute simulates a new cluster. A cluster runs with faults
+        for most of its minute and then without, and at the end its replicas are compared. Each cluster has a seed of
+        its own, which an error names. Ctrl-C ends the simulation within a moment.
         """
         __tracebackhide__ = True  # pytest shows the test instead
         began = time.monotonic()

@@ -167,7 +167,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Called by pytest, again if a plugin repeats a failed test."""
+    """Called by pytest before a test, and again if a plugin repeats the test."""
     USED.pop(item, None)
 
 
@@ -229,7 +229,7 @@ def _used(request: pytest.FixtureRequest) -> Used:
 def raft_cluster(request: pytest.FixtureRequest) -> Iterator[RaftCluster]:
     """Make clusters of real nodes, each opened by the test: `async with raft_cluster(3, Stock) as cluster:`.
 
-    Those that a test leaves open are closed at its end. If it fails, its report holds what the nodes have logged.
+    Clusters that a test leaves open are closed at its end. If the test fails, its report holds the nodes' logs.
     """
     from ._cluster import Cluster
 
@@ -285,8 +285,8 @@ def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> RaftSimul
 
 # The second run of a simulation test, in a process with other string hashes
 #
-# In one process all replicas have the same hashes. So results that depend on them are equal, which they are not in a
-# real cluster. The whole test runs again, because its state machine may be defined inside it.
+# In one process all replicas have the same hashes. So results that depend on hashes are equal, although they differ in
+# a real cluster. The whole test runs again, because its state machine may be defined inside it.
 
 VARIABLE: Final = "AIORAFT_SIMULATION_LIVES"
 TIME_ZONE: Final = "SIM-11:30"
@@ -305,7 +305,7 @@ def write_logs(simulations: list[Simulation[Any]]) -> None:
 
 
 def compare_with_second_process(item: pytest.Item, seed: int, simulations: list[Simulation[Any]]) -> None:
-    """Run the test of `item` again elsewhere; raises `SimulationError` if any outcome differs there."""
+    """Run the test of `item` again in a second process; raises `SimulationError` if any outcome differs there."""
     __tracebackhide__ = True
     if not _logs(simulations):
         return

@@ -1,5 +1,6 @@
-//! The part of the report that concerns the groups besides the first one. The table in the first group's replicated state
-//! has their names. If a node could not continue from the directory, they come from the first group's snapshot and log.
+//! The part of the report that concerns the groups besides the first one. The table in the first group's replicated
+//! state has their names. If a node could not continue from the directory, the names come from the first group's
+//! snapshot and log.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,8 @@ pub type GroupName = (String, String);
 pub(super) type SnapshotsByGroup = BTreeMap<GroupId, (SnapshotName, Meta)>;
 
 impl Report {
-    /// Reads all groups besides the first one, whose table of groups is `table`. If one of them has the name `wanted`, the
-    /// report then shows that group instead of the first one.
+    /// Reads all groups besides the first one. `table` is the first group's table of them. If a group has the name
+    /// `wanted`, the report then shows that group instead of the first one.
     pub(super) fn read_others(
         &mut self,
         log: &mut LogContents,
@@ -70,8 +71,8 @@ impl Report {
     }
 }
 
-/// Returns the name that the entry which created a group gave it (rule G1); `None` if the first group's log does not have
-/// that entry any more, or if it cannot be read.
+/// Returns a group's name from the entry that created the group (rule G1); `None` if the first group's log does not
+/// have that entry any more, or if it cannot be read.
 fn created_by(log: &LogContents, group: GroupId) -> Option<GroupName> {
     let is_there = |first: &GroupState| group > first.truncated.0 && group <= first.last_index;
     log.groups.get(&FIRST_GROUP).filter(|first| is_there(first))?;
