@@ -9,11 +9,12 @@ pub type GroupId = u64;
 /// The group of which every node has a replica. Its state contains the cluster's members and the clients' sessions.
 pub const FIRST_GROUP: GroupId = 1;
 
-/// Means the log of all groups, where a peer reports how much of it is durable. No group has this id.
+/// In a Durable frame, stands for the log of all groups: the frame reports how much of that log is durable. No group
+/// has this id.
 pub const WHOLE_LOG: GroupId = 0;
 
-/// Marks a Durable frame that has the load of the groups that its sender leads, in place of an index. Older releases ignore
-/// it, as every such frame of another group than the first one. No group has this id.
+/// Marks a Durable frame that carries no index, but the load of the groups that its sender leads. Older releases ignore
+/// it, as they ignore all Durable frames that are not about the first group. No group has this id.
 pub const LED_GROUPS: GroupId = GroupId::MAX;
 
 /// Identifies a pending call. The application chooses it, and does not reuse it while the call is pending.
@@ -22,13 +23,14 @@ pub type Token = u64;
 /// Marks the tokens of calls that the driver makes itself.
 pub const DRIVER_TOKEN: Token = 1 << 63;
 
-/// Both bits mark the tokens of calls that a host makes for its clients.
+/// Both bits mark the tokens of calls that a node makes for its clients.
 pub const CLIENT_TOKEN: Token = DRIVER_TOKEN | 1 << 62;
 
-/// The token of what a node does by itself.
+/// The token of calls that a node makes on its own initiative.
 pub const OWN_TOKEN: Token = Token::MAX;
 
-/// Whether the caller is the application or a client. Both are answered only once the application has applied the entry.
+/// Whether the caller is the application or a client. Both are answered only once the application has applied the
+/// entry.
 pub fn waits_for_application(token: Token) -> bool {
     token & DRIVER_TOKEN == 0 || token & CLIENT_TOKEN == CLIENT_TOKEN && token != OWN_TOKEN
 }

@@ -39,7 +39,7 @@ pub(crate) async fn connect(endpoint: SocketAddr) -> io::Result<TcpStream> {
 /// Called in a forked child: closes all marked sockets, and `files`.
 ///
 /// Their descriptors then refer to `/dev/null`. So the objects in the child's memory that own a descriptor can close it
-/// later, and do not close another file that has got the same number.
+/// later, without closing another file that has reused the number.
 ///
 /// # Errors
 /// The system does not list the descriptors, or has no `/dev/null`. Then nothing is closed.

@@ -12,7 +12,7 @@
 //! | `sim` | runs the same nodes in a simulation (feature `sim`), which must find the bugs in `mutants` |
 //! | [`port`] | the queues between the application and the driver's thread |
 //! | [`client`] | the driver of a client, which is a process without a replica |
-//! | [`clock`] | reads the system's clocks; no other module does |
+//! | [`clock`] | reads boottime and the wall clock for the engine. Code that only times its own waits uses `Instant` |
 //! | [`ids`] | ids that all of these share |
 //! | `inherited`, `holders` | closes a node's files in forked children; finds the processes that use a port or file |
 //! | [`measures`] | counters, histograms, and the list of all limits |
@@ -20,6 +20,7 @@
 //! | [`raw`] | raft-rs for Python |
 //! | [`python`] | code that `bridge` and `raw` share |
 //! | [`extension`] | the Python module with the classes of `bridge` and `raw` |
+//! | `test_log` | collects log events for tests |
 
 #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
 compile_error!("aioraft runs only on Linux and macOS: it needs a clock that advances during sleep and is not slewed");

@@ -41,7 +41,7 @@ pub enum Mutant {
     ChangeOnlyOnce,
     /// A client gets its answer before the application of the node that serves it has applied the command.
     AnswerClientsEarly,
-    /// The node record is written only from time to time, even if a peer cannot be admitted before.
+    /// The node record is written only from time to time, even if a peer's handshake waits for it.
     RecordOnlyWhenLate,
     /// Each retry of a command gets a new sequence number (rule S1).
     NewNumberForEachAttempt,
@@ -188,7 +188,7 @@ pub enum Mutant {
     GroupsStartAnew,
     /// The leader removes a member from the cluster while other groups still count its vote.
     RemoveFromClusterFirst,
-    /// A replica that rests handles events, but gets no ticks again.
+    /// A replica that rests (rule G3) handles events, but gets no ticks again.
     RestThroughEvents,
 }
 

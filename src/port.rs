@@ -123,10 +123,10 @@ pub struct Completions {
     queue: Mutex<VecDeque<Completion>>,
     is_woken: AtomicBool,
     unapplied_bytes: AtomicUsize,
-    /// The sum of this node's groups without the first one. They share it, and the first one's queue has it for them.
+    /// The sum of `unapplied_bytes` over all groups but the first one. All queues of a node share this counter.
     unapplied_bytes_of_groups: Arc<AtomicUsize>,
     is_of_first_group: bool,
-    /// The driver has kept entries back until all others are applied.
+    /// The driver holds entries back until the application has applied all that it was handed.
     has_withheld: AtomicBool,
     application: Box<dyn Wake>,
 }
@@ -230,13 +230,14 @@ impl Completions {
         self.unapplied_bytes.load(Ordering::SeqCst)
     }
 
-    /// The same of all groups on this node but the first one.
+    /// The sum of [`Self::unapplied_bytes`] over all groups on this node but the first one.
     pub fn unapplied_bytes_of_groups(&self) -> usize {
         self.unapplied_bytes_of_groups.load(Ordering::Relaxed)
     }
 
-    /// Called by the driver: whether it has kept entries back, so that the application must wake it after it has applied
-    /// all others. Returns true if it may have done so before it could know.
+    /// Called by the driver: sets whether it holds entries back. If so, the application must wake the driver once it
+    /// has applied all that it was handed. Returns true if the application may already have finished without seeing the
+    /// flag.
     #[must_use]
     pub fn set_withheld(&self, has_withheld: bool) -> bool {
         // Each side writes its value and then reads the other one, so at least one side sees both.
@@ -252,7 +253,7 @@ impl Completions {
 }
 
 impl Drop for Completions {
-    /// What a group's application never applies takes no room of the other groups.
+    /// Returns the bytes that this group's application never applied to the budget that the groups share.
     fn drop(&mut self) {
         self.consumed(self.unapplied_bytes());
     }
@@ -353,8 +354,8 @@ impl Wake for WakeForGroup {
     }
 }
 
-/// The longest time that a closing leader may take to transfer its leadership, in nanoseconds; `None` if there is none.
-/// It is half of `drain`, the time to close in: the rest is for calls that wait for the next leader.
+/// The longest time that a closing leader may take to transfer its leadership, in nanoseconds; `None` if there is no
+/// time. It is half of `drain`, the time limit for closing: the rest is for calls that wait for the next leader.
 pub fn hand_over_ns(drain: Duration) -> Option<u64> {
     let half_ns = u64::try_from((drain / 2).as_nanos()).unwrap_or(u64::MAX);
     (half_ns > 0).then_some(half_ns)

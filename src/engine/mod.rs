@@ -1,5 +1,5 @@
-//! The consensus engine of a node: raft-rs with the replicated state. It is sans-I/O: it uses no tokio, pyo3, clocks or
-//! files, and draws random numbers only from a seed.
+//! The consensus engine of one Raft group: raft-rs with the replicated state. It is sans-I/O: it uses no tokio, pyo3,
+//! clocks or files, and draws random numbers only from a seed.
 //!
 //! [`Engine`] wraps raft-rs' `RawNode`. The node (`src/node`) passes events to the `handle_*` methods, then calls
 //! [`Engine::poll`] and runs the returned [`Effect`]s in order. Comments name rules, such as P1: they are listed in
@@ -10,7 +10,8 @@
 //! | `core` | the engine's loop, and its parts: elections, proposals, snapshots, members, waiting calls |
 //! | `persist`, `log_view` | the order in which Readies become durable, and the log as raft-rs reads it |
 //! | `applier`, `application_queue` | applies committed entries, and queues the commands for the application |
-//! | `replicated` | the replicated state: [`membership`], [`coordination`], [`clients`], [`keys`], [`group_table`], `session`, `time` |
+//! | `replicated`, `session`, `time` | the replicated state, with the sessions of nodes and the replicated time |
+//! | [`membership`], [`coordination`], [`clients`], [`keys`], [`group_table`] | its other parts |
 //! | [`command`] | the header of every command in the log |
 //! | `proposals`, `reads`, `calls`, `watches` | pending commands, ReadIndex rounds, and other calls that wait |
 //! | `leader_state`, `changes`, `commit_broadcast`, `snapshot_catch_up` | the state of a leader |
@@ -105,7 +106,7 @@ pub enum Effect {
         /// The command.
         command: Command,
     },
-    /// Inform a node that this one did not append commands that it forwarded.
+    /// Inform a peer that this node did not append the commands that the peer forwarded.
     Reject {
         /// The node that forwarded them.
         to: NodeId,
@@ -114,8 +115,9 @@ pub enum Effect {
     },
     /// A call of the application has ended.
     Ended(Token, CallEnd),
-    /// Ends a proposal that was applied, but whose result is lost ([`Failure::AppliedWithoutResult`]). Report this once
-    /// the application has been handed everything through `index`, so that it finds the effect, or at the deadline.
+    /// Ends a proposal that was applied, but whose result is lost ([`Failure::AppliedWithoutResult`]). Report this at
+    /// the deadline, or earlier once the application has been handed all entries through `index`: the caller then finds
+    /// the proposal's effect in the state.
     Overtaken {
         /// The call.
         token: Token,
@@ -163,7 +165,7 @@ impl Effect {
 /// How a call of the application ended.
 #[derive(Debug)]
 pub enum CallEnd {
-    /// It failed. Says why, and what it means for the call.
+    /// The call failed.
     Failed(Failure),
     /// This is the read index of a barrier. The call ends once the application has applied it.
     Barrier(u64),
@@ -190,7 +192,7 @@ pub enum CallEnd {
 /// Forwarded commands that a node did not append.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rejection {
-    /// Boot number of the origin.
+    /// Boot number of the node that forwarded the commands.
     pub boot: u64,
     /// Numbers of the commands.
     pub numbers: Vec<u64>,
@@ -238,8 +240,8 @@ pub enum Failure {
     },
     /// The deadline passed while the proposal was under way: it may or may not be applied.
     TimedOut,
-    /// The deadline passed while a change of the members was under way: it may or may not take effect. According to the
-    /// leader's last message, it had to wait.
+    /// The deadline passed while a change of the members was under way: it may or may not take effect. The leader's
+    /// last answer was that the change had to wait.
     ChangeTimedOut {
         /// What it was waiting for.
         reason: String,
@@ -254,7 +256,7 @@ pub enum Failure {
         /// Why, with what to do.
         reason: String,
     },
-    /// The same, because the command is longer than the leader allows.
+    /// Like [`Failure::Refused`], for a command that is longer than the leader allows.
     TooLong {
         /// The leader and its limit, with what to do.
         reason: String,

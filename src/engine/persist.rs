@@ -17,7 +17,7 @@ use crate::storage::{GroupState, GroupWrite};
 /// One write of the persist thread.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Persist {
-    /// The Ready's number, for [`PersistQueue::written`].
+    /// The Ready's number, for [`PersistQueue::mark_durable`].
     pub number: u64,
     /// Entries to append.
     pub entries: Vec<Entry>,
@@ -27,7 +27,7 @@ pub struct Persist {
     pub truncated: Option<(u64, u64)>,
     /// The snapshot that the log names from this batch on (rule D1).
     pub snapshot: Option<SnapshotName>,
-    /// It must be durable before it is confirmed.
+    /// Whether the write needs an fsync before it is confirmed.
     pub sync: bool,
 }
 
@@ -38,7 +38,7 @@ impl Persist {
         Self { truncated: Some(truncated), hard_state: Some(hard_state), sync: true, ..Self::default() }
     }
 
-    /// Converts it into a part of a batch, for the log of `group`.
+    /// Converts this write into the part of a batch that belongs to `group`.
     pub fn into_write(self, group: GroupId) -> GroupWrite {
         let name = self.snapshot.map(|name| (snapshot::RECORD.to_vec(), name.encode_to_vec()));
         GroupWrite {
@@ -81,8 +81,8 @@ impl PersistQueue {
         }
     }
 
-    /// Takes the Readies that are durable, with all before them: the highest number, for `on_persist_ready`, and their
-    /// messages.
+    /// Removes the durable Readies from the front of the queue. Returns their highest number, for `on_persist_ready`,
+    /// and their messages.
     pub fn pop_durable(&mut self) -> Option<(u64, Vec<Message>)> {
         if mutants::on(Mutant::AnswerEmptyReadyAtOnce) {
             let at = self.slots.iter().position(|slot| slot.is_durable)?;

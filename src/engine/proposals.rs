@@ -1,4 +1,4 @@
-//! Commands of this node until they are applied here (rules S1, S4).
+//! Tracks the commands that this node proposes, until it has applied them (rules S1, S4).
 //!
 //! A command keeps its number through every attempt, so replicas skip a second copy of it in the log: that makes it
 //! safe to try again. This module decides when another attempt is due, and what is known about a command that is given
@@ -34,13 +34,14 @@ pub struct Proposals {
     window: Window,
     /// Proposals without a number, because the window is full.
     waiting: VecDeque<(Waiter, Command)>,
-    /// A command was refused: all wait for the next tick, so that two nodes do not exchange refusals without a pause.
+    /// A command was refused: all commands wait for the next tick, so that two nodes do not exchange refusals without a
+    /// pause.
     pub is_held: bool,
     /// Proposals refused because there was no room for another idempotency key.
     pub key_refusals: u64,
     /// How often this node, as the leader, refused commands because too many bytes were uncommitted.
     pub uncommitted_refusals: u64,
-    /// No deadline is earlier.
+    /// A lower bound of the deadlines of all proposals.
     next_deadline_ns: u64,
     /// Commands that were sent again although an earlier attempt may be in a log.
     pub reproposals: u64,
@@ -51,7 +52,7 @@ pub struct Proposals {
     full_count: u32,
     /// Why the leader has refused a command for good, such as one that is too long.
     final_refusal: String,
-    /// Proposals that were refused for good, until [`Self::take_ended`].
+    /// Proposals that were refused for good. [`Self::take_ended`] collects them.
     ended: Vec<(Token, Failure)>,
 }
 
@@ -136,8 +137,8 @@ impl Proposals {
         self.window.numbers().count()
     }
 
-    /// A tick has passed. An attempt can be lost, for example on a connection that was replaced. So one without an
-    /// answer is repeated after two election timeouts, then after four, and so on. An answer resets this.
+    /// A tick has passed. An attempt can be lost, for example on a connection that was replaced. So an unanswered
+    /// attempt is repeated after two election timeouts, then after four, and so on. An answer resets the interval.
     pub fn tick(&mut self) {
         self.is_held = false;
         self.ticks += 1;
@@ -160,7 +161,8 @@ impl Proposals {
     }
 
     /// Calls `send` with a copy of each command whose attempt is due, until it returns false. `to` is the leader, or
-    /// `None` if that is this node. At most [`FORWARDED_BYTES_MAX`] without an outcome are sent to another node.
+    /// `None` if that is this node. Forwarding stops while more than [`FORWARDED_BYTES_MAX`] bytes of forwarded
+    /// commands have no outcome.
     pub fn send_due(&mut self, to: Option<NodeId>, term: u64, mut send: impl FnMut(Command) -> bool) {
         let is_full = self.full.is_some_and(|full| to == Some(full.leader) && self.ticks < full.until);
         if self.window.due == 0 || is_full {
@@ -198,7 +200,7 @@ impl Proposals {
         self.raise_floor();
     }
 
-    /// The leader refused it for good: ends it, unless an earlier attempt may be in a log.
+    /// The leader refused this command for good: ends its proposal, unless an earlier attempt may be in a log.
     fn refuse_for_good(&mut self, number: u64) {
         let until = self.ticks + 2 * self.election_ticks;
         self.window.replace(number, Attempt::Barred { until });
@@ -222,7 +224,7 @@ impl Proposals {
         std::mem::take(&mut self.ended)
     }
 
-    /// The leader has changed. The new one may take what the last one refused.
+    /// The leader has changed. The new leader may accept commands that the old one refused.
     pub fn leader_changed(&mut self) {
         (self.is_held, self.full, self.full_count) = (false, None, 0);
         self.window
@@ -254,8 +256,8 @@ impl Proposals {
         self.window.make_due(is_lost, |_| 0);
     }
 
-    /// The leader refused a command and appended nothing. That may be the answer to an earlier attempt of the same
-    /// number: each attempt gets at most one.
+    /// The leader refused a command and appended nothing. The refusal may answer an earlier attempt of the same
+    /// command. Each attempt is refused at most once.
     pub fn refused(&mut self, boot: u64, number: u64, by: NodeId, advice: RetryAdvice) {
         if boot != self.own.boot {
             return;
@@ -310,7 +312,7 @@ impl Proposals {
         }
     }
 
-    /// This node, as the leader, has appended none of these.
+    /// This node, as the leader, has appended none of these commands.
     pub fn not_appended(&mut self, numbers: &[u64]) {
         for &number in numbers {
             self.window.set_due(number, 1, 0);
@@ -318,7 +320,7 @@ impl Proposals {
         self.admit_waiting();
     }
 
-    /// This node, as the leader, refuses this one for good.
+    /// This node, as the leader, refuses its own command for good.
     pub fn refuse_own(&mut self, number: u64, reason: &str) {
         self.set_final_refusal(reason);
         self.not_appended(&[number]);
@@ -326,7 +328,8 @@ impl Proposals {
         self.raise_floor();
     }
 
-    /// A command is applied here. Ends its proposal, and returns its call and deadline, if this start has proposed it.
+    /// A command is applied here. If this start of the node proposed it, ends the proposal and returns its token and
+    /// deadline.
     pub fn applied(&mut self, header: &Header) -> Option<(Token, u64)> {
         let origin = Origin { id: header.origin, boot: header.boot, nonce: header.nonce };
         if origin != self.own {
@@ -337,8 +340,9 @@ impl Proposals {
         Some((pending.token, pending.deadline_ns))
     }
 
-    /// A snapshot was installed. Calls `ended` for proposals that it contains: they are never applied here (rule S5). The
-    /// leader refuses proposals until then, so those get another attempt.
+    /// A snapshot was installed. Calls `ended` for proposals that it contains: they are never applied here (rule S5).
+    /// The leader refuses the proposals of a follower that waits for a snapshot, so refused proposals get another
+    /// attempt.
     pub fn installed(&mut self, sessions: &Sessions, mut ended: impl FnMut(Token, u64, &Command)) {
         if sessions.start_of(self.own.id) != Some((self.own.boot, self.own.nonce)) {
             return;
@@ -387,12 +391,12 @@ impl Proposals {
         self.next_deadline_ns = window.chain(waiting).min().unwrap_or(u64::MAX);
     }
 
-    /// Ends proposals without an outcome.
+    /// Drops the proposals that no caller waits for any more, and reports no outcome.
     pub fn abandon(&mut self, is_abandoned: impl Fn(Token) -> bool) {
         self.fail(|token, _| is_abandoned(token), &mut |_, _| {}, |_, _| Failure::TimedOut);
     }
 
-    /// The node closes: ends all.
+    /// The node closes: fails all proposals.
     pub fn close(&mut self, failed: &mut impl FnMut(Token, Failure)) {
         self.fail(
             |_, _| true,

@@ -26,7 +26,7 @@ impl Quorum {
         self.reached.len() > self.voters.len() / 2
     }
 
-    /// Why a change from these voters to `after`, without a reachable majority, is refused.
+    /// The reason for refusing a change from these voters to `after`, whose majority is not reachable.
     pub fn objection(&self, after: &Self) -> String {
         let nodes = |ids: Vec<&NodeId>| match ids.as_slice() {
             [id] => format!("node {id}"),

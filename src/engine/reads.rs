@@ -33,8 +33,8 @@ impl Reads {
         Self { node, boot, retry_ticks, next_deadline_ns: u64::MAX, ..Self::default() }
     }
 
-    /// Adds a barrier to the next round. A round that is under way may have begun before the call, so it does not
-    /// count.
+    /// Adds a barrier to the next round. A round that is under way may have begun before the call, so it cannot answer
+    /// this barrier.
     pub fn add(&mut self, reader: Waiter) {
         self.next_deadline_ns = self.next_deadline_ns.min(reader.deadline_ns);
         if let Some(round) = self.rounds.back_mut().filter(|_| mutants::on(Mutant::JoinRoundUnderWay)) {
@@ -44,8 +44,8 @@ impl Reads {
         self.waiting.push(reader);
     }
 
-    /// Starts a round for all that wait. Returns its context, which is unique: raft-rs merges reads with the same
-    /// context.
+    /// Starts a round for all waiting barriers. Returns its context, which is unique: raft-rs merges reads with the
+    /// same context.
     pub fn start_round(&mut self) -> Option<Vec<u8>> {
         if self.waiting.is_empty() || self.rounds.len() >= ROUNDS_MAX {
             return None;
@@ -56,7 +56,7 @@ impl Reads {
         Some(context(self.node, self.boot, self.sequence))
     }
 
-    /// A round was answered. Returns its readers; none if it was given up before.
+    /// A round was answered. Returns its readers, or none if the round was given up before.
     pub fn answered(&mut self, answer: &[u8]) -> Vec<Waiter> {
         let at = self.rounds.iter().position(|round| context(self.node, self.boot, round.sequence) == answer);
         at.and_then(|at| self.rounds.remove(at)).map_or_else(Vec::new, |round| round.readers)
@@ -100,7 +100,7 @@ impl Reads {
         self.next_deadline_ns = readers.map(|reader| reader.deadline_ns).min().unwrap_or(u64::MAX);
     }
 
-    /// The node closes: ends all.
+    /// The node closes: fails all barriers.
     pub fn close(&mut self, failed: &mut impl FnMut(Token, Failure)) {
         self.fail(|_| true, Failure::Closed, failed);
     }

@@ -28,15 +28,15 @@ const VERSION_OF_CLIENTS: u32 = 4;
 const VERSION_OF_LOCKS: u32 = 3;
 /// Adds the members.
 const VERSION_OF_MEMBERS: u32 = 2;
-/// The first: the members are the founders of the cluster.
+/// The first format: the members are the founders of the cluster.
 const VERSION_OF_FOUNDERS: u32 = 1;
 
 /// The replicated state after one entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Replicated {
-    /// The last entry that it contains. It is part of a snapshot's name, so it is not encoded.
+    /// Index of the last entry that this state contains. The index is part of a snapshot's name, so it is not encoded.
     pub index: u64,
-    /// Voters and learners. raft-rs holds those of a running node: [`super::Engine::replicated`] fills them in.
+    /// Voters and learners. In a running node raft-rs holds them, and [`super::Engine::replicated`] fills them in.
     pub conf_state: ConfState,
     /// The sessions of nodes.
     pub sessions: Sessions,
@@ -87,7 +87,7 @@ struct Stored {
 /// Why a replicated state cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaError {
-    /// It is invalid, though its checksums are right.
+    /// The state is invalid, though its checksums are right.
     #[error("the engine's part of the snapshot is damaged")]
     Damaged,
     /// Written by a newer build.
@@ -98,7 +98,7 @@ pub enum MetaError {
 }
 
 impl Replicated {
-    /// Encodes it for the head of a snapshot file.
+    /// Encodes the state for the head of a snapshot file.
     pub fn encode(&self) -> Vec<u8> {
         let membership = (!self.membership.members.is_empty()).then(|| self.membership.stored());
         let coordination = (!self.coordination.is_empty()).then(|| self.coordination.stored());
@@ -151,8 +151,8 @@ impl Replicated {
         Ok(Self { index, conf_state, sessions, timestamp_ns, skipped, membership, coordination, clients, keys, groups })
     }
 
-    /// Reads applied commands from the log again: of the wanted kinds, after index `after` and through `end` at most.
-    /// Returns also the index through which they are complete.
+    /// Reads applied commands of the wanted kinds from the log again, after index `after` and through `end` at most.
+    /// Also returns the last index that was read.
     pub fn read_again(
         &self,
         log: &LogView,

@@ -11,7 +11,7 @@ use super::command::Header;
 use super::NodeId;
 use crate::mutants::{self, Mutant};
 
-/// The widest span between an origin's floor and its highest number. All replicas must use the same span.
+/// The widest span between an origin's floor and its highest number. All replicas must use the same value.
 pub const WINDOW: u64 = 1 << 20;
 
 /// A session in a snapshot.
@@ -44,7 +44,7 @@ pub enum Verdict {
     Crowded,
 }
 
-/// Figures of a session.
+/// The state of a session, for the node's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "python", derive(pyo3::IntoPyObject))]
 pub struct SessionFigures {
@@ -67,7 +67,8 @@ pub struct Sessions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Session {
     boot: u64,
-    /// Nonce of the start whose command came first in the log. A running copy of the data directory has another one.
+    /// If two starts have the same boot number, the one whose command came first in the log counts: this is its nonce.
+    /// That happens when a copy of the data directory runs.
     nonce: u64,
     floor: u64,
     /// Bit `i` is set if number `floor / 64 * 64 + i` was applied.
@@ -184,7 +185,7 @@ impl Session {
         self.floor = floor;
     }
 
-    /// Counts the applied numbers from the floor on. The first word also has bits of lower ones.
+    /// Counts the applied numbers from the floor on. The bitmap's first word also has bits of lower numbers.
     fn applied_ahead(&self) -> u64 {
         let below = (1u64 << (self.floor % 64)) - 1;
         let first = self.applied.front().map_or(0, |word| word & below);

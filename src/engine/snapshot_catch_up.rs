@@ -17,8 +17,8 @@ const STALLED_TIMEOUTS_MAX: u64 = 60;
 struct LaggingFollower {
     /// The follower has everything through this index.
     index: u64,
-    /// Ticks since it reached that index.
-    stands_for: u64,
+    /// Ticks since the follower reached that index.
+    stalled_ticks: u64,
     /// Ticks since raft-rs last counted it as active.
     silent_for: u64,
 }
@@ -34,7 +34,7 @@ pub struct SnapshotCatchUp {
 impl SnapshotCatchUp {
     /// A snapshot of `index` is being sent to `peer`.
     pub fn sent(&mut self, peer: NodeId, index: u64) {
-        self.peers.insert(peer, LaggingFollower { index, stands_for: 0, silent_for: 0 });
+        self.peers.insert(peer, LaggingFollower { index, stalled_ticks: 0, silent_for: 0 });
     }
 
     /// A tick has passed. Drops followers that do not answer or make no progress.
@@ -42,16 +42,16 @@ impl SnapshotCatchUp {
         self.peers.retain(|peer, follower| {
             let Some(progress) = progress.get(*peer) else { return false };
             // While the snapshot is sent, there is no progress to see. The transport ends transfers without progress.
-            follower.stands_for += u64::from(progress.state != ProgressState::Snapshot);
+            follower.stalled_ticks += u64::from(progress.state != ProgressState::Snapshot);
             follower.silent_for += 1;
             if progress.matched > follower.index {
-                (follower.index, follower.stands_for) = (progress.matched, 0);
+                (follower.index, follower.stalled_ticks) = (progress.matched, 0);
             }
-            // raft-rs resets this in every election timeout.
+            // raft-rs resets `recent_active` in every election timeout.
             if progress.recent_active {
                 follower.silent_for = 0;
             }
-            follower.silent_for < 2 * election_ticks && follower.stands_for < STALLED_TIMEOUTS_MAX * election_ticks
+            follower.silent_for < 2 * election_ticks && follower.stalled_ticks < STALLED_TIMEOUTS_MAX * election_ticks
         });
     }
 
@@ -59,7 +59,7 @@ impl SnapshotCatchUp {
         self.peers.clear();
     }
 
-    /// Whether no follower needs the entries any more that the last compaction has left for one. True once.
+    /// Whether the entries that the last compaction kept for followers are no longer needed. Returns true only once.
     pub fn takes_release(&mut self) -> bool {
         let peers = &self.peers;
         self.kept_before.take_if(|index| peers.values().all(|follower| follower.index >= *index)).is_some()
@@ -67,7 +67,7 @@ impl SnapshotCatchUp {
 
     /// The index through which the log may be compacted, `index` at most.
     pub fn allow(&mut self, index: u64) -> u64 {
-        // Followers that have more than that have caught up.
+        // Followers that have reached `index` have caught up.
         self.peers.retain(|_, follower| follower.index < index);
         let allowed = self.peers.values().map(|follower| follower.index).fold(index, u64::min);
         self.kept_before = Some(index).filter(|_| allowed < index);

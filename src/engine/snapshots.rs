@@ -1,9 +1,9 @@
 //! When a snapshot is taken, and which one the node uses.
 //!
-//! One is taken at a time, at a marker in the application's queue ([`super::Marker`]). The driver writes its file, and
-//! the node reports the outcome with [`super::Engine::handle_captured`]. Then the log is compacted up to the snapshot,
-//! except for some last entries, the *trail*: followers that are a little behind need them. The log *names* the
-//! snapshot with which a restart begins (rule D1).
+//! One snapshot is taken at a time, at a marker in the application's queue ([`super::Marker`]). The driver writes its
+//! file, and the node reports the outcome with [`super::Engine::handle_captured`]. Then the log is compacted up to the
+//! snapshot, except for some last entries, the *trail*: followers that are a little behind need them. The log *names*
+//! the snapshot with which a restart begins (rule D1).
 
 use std::collections::VecDeque;
 
@@ -28,11 +28,11 @@ pub struct SnapshotPolicy {
     pub trail: u64,
 }
 
-/// Ticks from a failed snapshot to the next attempt, unless a call asks for one. Each failure doubles them, up to 16
-/// times.
+/// Ticks from a failed snapshot to the next attempt, unless a call asks for one. Each failure doubles the pause, up to
+/// 16 times this value.
 const REST_TICKS: u64 = 40;
 
-/// After so many election timeouts without a wanted snapshot, new members get the log instead.
+/// If a wanted snapshot is still missing after this many election timeouts, new members get the log instead.
 const OVERDUE_TIMEOUTS: u64 = 60;
 
 #[derive(Default)]
@@ -42,15 +42,16 @@ pub struct Snapshots {
     pub newest: Option<(SnapshotName, ConfState)>,
     /// The snapshot that the log names durably.
     pub recorded: Option<SnapshotName>,
-    /// Newer ones, oldest first. The writes that name them are under way: after a crash, the log may name any of them.
+    /// Snapshots that are newer than `recorded`, oldest first. The writes that name them are under way: after a crash,
+    /// the log may name any of them.
     named: VecDeque<SnapshotName>,
     /// Index of the snapshot that is being taken, with its voters and learners.
     under_way: Option<(u64, ConfState)>,
-    /// The one under way will not be used.
+    /// The snapshot that is being taken will not be used.
     is_void: bool,
     /// Index of the last snapshot, and bytes that were applied until then.
     since: (u64, u64),
-    /// The same of earlier snapshots, oldest first. The trail begins at one of them.
+    /// The index and bytes of earlier snapshots, oldest first. The trail begins at one of them.
     earlier: VecDeque<(u64, u64)>,
     /// A follower needs a newer snapshot.
     pub is_wanted: bool,
@@ -64,23 +65,23 @@ pub struct Snapshots {
     pub arrived: Option<(SnapshotName, Box<Replicated>)>,
 }
 
-/// When the application was last able to take a snapshot, and when it tries again.
+/// How long a snapshot has been outstanding, and when a failed one is tried again.
 #[derive(Default)]
 struct Attempts {
     ticks: u64,
-    /// For how many ticks the application has owed a snapshot.
+    /// For how many ticks a snapshot has been wanted or under way.
     owed_ticks: u64,
     /// The tick of the next attempt after a failure.
-    rests_until: u64,
+    retry_tick: u64,
     /// Failed attempts since the last success.
     failures: u32,
 }
 
 /// The answer to a call for a snapshot.
 pub enum Asked {
-    /// The call waits for the next one.
+    /// The call waits for the next snapshot.
     Wait,
-    /// There is one, at this index.
+    /// The log already names a snapshot that is new enough, at this index.
     Recorded(u64),
     /// The application has no snapshots.
     Impossible(Failure),
@@ -110,7 +111,7 @@ impl Snapshots {
         }
     }
 
-    /// Where the log may begin after a snapshot of `index`. The trail has at most as many bytes as make a snapshot due.
+    /// Where the log may begin after a snapshot of `index`. The trail is limited to about [`SnapshotPolicy::bytes`].
     pub fn begin_of_trail(&mut self, index: u64) -> u64 {
         if std::mem::take(&mut self.is_short) {
             return index;
@@ -134,8 +135,8 @@ impl Snapshots {
         self.attempts.owed_ticks = if is_owed { self.attempts.owed_ticks + 1 } else { 0 };
     }
 
-    /// Whether the application has taken no snapshot for many election timeouts, although one is wanted: it hangs, or there
-    /// is no application.
+    /// Whether the application has taken no snapshot for many election timeouts, although one is wanted: it hangs, or
+    /// there is no application.
     pub fn is_overdue(&self, election_ticks: usize) -> bool {
         !self.policy.possible || self.attempts.owed_ticks > OVERDUE_TIMEOUTS * election_ticks as u64
     }
@@ -157,24 +158,24 @@ impl Snapshots {
         self.policy.possible && self.under_way.is_none() && applied > newest
     }
 
-    /// Whether one is due at index `applied` without a call for it. `bytes` were applied until there.
+    /// Whether a snapshot is due at index `applied` without a call for it. `bytes` counts the commands applied so far.
     pub fn is_due(&self, applied: u64, bytes: u64) -> bool {
         if !self.is_possible(applied) {
             return false;
         }
         let (entries, bytes) = (applied.saturating_sub(self.since.0), bytes.saturating_sub(self.since.1));
         let enough = (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes;
-        enough || ((self.is_wanted || self.is_short) && self.attempts.ticks >= self.attempts.rests_until)
+        enough || ((self.is_wanted || self.is_short) && self.attempts.ticks >= self.attempts.retry_tick)
     }
 
-    /// One is being taken at index `applied`.
+    /// A snapshot begins at index `applied`.
     pub fn begin(&mut self, applied: u64, bytes: u64, conf_state: ConfState) {
         self.earlier.push_back(std::mem::replace(&mut self.since, (applied, bytes)));
         self.is_wanted = false;
         self.under_way = Some((applied, conf_state));
     }
 
-    /// It is complete. Returns false if there is a newer one.
+    /// The snapshot is complete. Returns false if it will not be used, because it is void or there is a newer one.
     pub fn taken(&mut self, name: SnapshotName) -> bool {
         let Some(conf_state) = self.end(name.index) else { return false };
         (self.attempts.failures, self.is_wanted, self.attempts.owed_ticks) = (0, false, 0); // a follower that needs another one asks again
@@ -186,24 +187,25 @@ impl Snapshots {
         is_newer
     }
 
-    /// It could not be taken. Returns false if none was being taken at this index.
+    /// The snapshot has failed. Returns false if it was void, or none was being taken at this index.
     pub fn failed(&mut self, index: u64) -> bool {
         if self.end(index).is_none() {
             return false;
         }
-        self.attempts.rests_until = self.attempts.ticks + (REST_TICKS << self.attempts.failures.min(4));
+        self.attempts.retry_tick = self.attempts.ticks + (REST_TICKS << self.attempts.failures.min(4));
         self.attempts.failures += 1;
         // The next attempt does not wait until the log has grown again.
         self.is_wanted = true;
         true
     }
 
-    /// The one that is being taken will not be used. Another one is taken when it has ended.
+    /// Marks the snapshot that is being taken as void: it will not be used, and another one is taken after it.
     pub fn void(&mut self) {
         self.is_void = self.under_way.is_some();
     }
 
-    /// Ends the one under way at `index`. Returns its voters and learners, unless there is none or it is void.
+    /// Ends the snapshot that is being taken at `index`. Returns its voters and learners, unless there is none or it is
+    /// void.
     fn end(&mut self, index: u64) -> Option<ConfState> {
         let (_, conf_state) = self.under_way.take_if(|(at, _)| *at == index)?;
         let is_void = std::mem::take(&mut self.is_void);
@@ -218,7 +220,7 @@ impl Snapshots {
         (self.under_way, self.is_void) = (None, false);
         self.since = (name.index, bytes);
         self.earlier.clear();
-        (self.is_wanted, self.attempts.rests_until, self.attempts.failures) = (false, 0, 0);
+        (self.is_wanted, self.attempts.retry_tick, self.attempts.failures) = (false, 0, 0);
     }
 
     /// Why no snapshot was ready by the deadline of a call.

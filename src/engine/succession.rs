@@ -1,12 +1,11 @@
 //! When a follower campaigns after its leader's process has ended
 //! ([`Engine::handle_ended`](super::Engine::handle_ended)).
 //!
-//! It need not wait for an election timeout. But all followers detect the end at the same time, and two candidates can
-//! keep each other from a majority, the more likely the busier their machines are. So they take turns: the connected
-//! voter whose id follows the leader's campaigns at once, and each other one a pause after the one before it. A
-//! follower that is asked for its vote gives the candidate time to win. If its own log is longer than the candidate's,
-//! it moves up by one turn instead. The pauses double with each attempt; after a few, the ordinary election timeout
-//! decides.
+//! The follower need not wait for an election timeout. But all followers detect the end at the same time, and two
+//! candidates can split the votes, especially on busy machines. So they take turns: the connected voter whose id
+//! follows the leader's campaigns at once, and each further voter one pause later. A follower that is asked for its
+//! vote gives the candidate time to win. If its own log is longer than the candidate's, it moves up by one turn
+//! instead. The pauses double with each attempt; after a few, the ordinary election timeout decides.
 
 use fastrand::Rng;
 
@@ -18,19 +17,19 @@ const PART: u64 = 20;
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Pause of a node that cannot campaign yet, because it has to apply or write something first.
-const LOOKS_AGAIN_NS: u64 = 2_000_000;
+const RECHECK_NS: u64 = 2_000_000;
 
 /// The longest `Config.election_timeout`, an hour. It keeps the doubled pauses from overflowing.
-const LONGEST_NS: u64 = 3_600_000_000_000;
+const ELECTION_TIMEOUT_MAX_NS: u64 = 3_600_000_000_000;
 
 /// State of a follower without a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SuccessionStage {
     /// The election timeout decides.
     Idle,
-    /// It draws the next pause.
+    /// The follower has yet to draw its next pause.
     Draws,
-    /// It campaigns after a pause.
+    /// The follower campaigns after a pause.
     Pauses { until_ns: u64 },
 }
 
@@ -38,19 +37,19 @@ enum SuccessionStage {
 #[derive(Debug)]
 pub struct Succession {
     rng: Rng,
-    /// Between the first attempts of two followers.
+    /// The pause between the first attempts of two followers.
     pause_ns: u64,
     stage: SuccessionStage,
     /// How many other followers have their turn before this one.
     earlier: u64,
     attempts: u32,
-    /// Another node has asked for its vote.
+    /// Another candidate has asked for this node's vote.
     has_rival: bool,
 }
 
 impl Succession {
     pub fn new(seed: u64, election_timeout_ns: u64) -> Self {
-        let pause_ns = election_timeout_ns.min(LONGEST_NS) / PART;
+        let pause_ns = election_timeout_ns.min(ELECTION_TIMEOUT_MAX_NS) / PART;
         let rng = Rng::with_seed(seed ^ 0x5eed);
         Self { rng, pause_ns, stage: SuccessionStage::Idle, earlier: 0, attempts: 0, has_rival: false }
     }
@@ -71,7 +70,7 @@ impl Succession {
         }
     }
 
-    /// A candidate that lacks entries of this node asks for its vote, and cannot win: its turn is over.
+    /// A candidate with a shorter log asks for this node's vote. It cannot win, so this node moves up by one turn.
     pub fn move_up(&mut self) {
         match &mut self.stage {
             SuccessionStage::Idle => {}
@@ -87,7 +86,7 @@ impl Succession {
 
     /// The pause is over, but the node cannot campaign yet.
     pub fn look_again(&mut self, now_ns: u64) {
-        self.stage = SuccessionStage::Pauses { until_ns: now_ns.saturating_add(LOOKS_AGAIN_NS) };
+        self.stage = SuccessionStage::Pauses { until_ns: now_ns.saturating_add(RECHECK_NS) };
     }
 
     /// Whether this node is to campaign now.

@@ -3,8 +3,8 @@
 //!
 //! During a transfer raft-rs takes no proposals, for up to an election timeout. It ignores an unsuitable target, and
 //! does not report the outcome. So a transfer starts only when a target is ready: connected, active, with everything
-//! that was committed at the last tick, and with no membership change under way. Then it is watched, so that every call
-//! ends with the new leader or with a reason.
+//! that was committed at the last tick, and with no membership change under way. The engine then watches the transfer,
+//! so that every call ends with the new leader or with a reason.
 
 use std::collections::BTreeSet;
 
@@ -31,16 +31,17 @@ enum TransferStage {
 pub struct Transfers {
     id: NodeId,
     stage: TransferStage,
-    /// The target that a call names. Otherwise it is the voter with the longest log.
+    /// The target that a call names. Without one, the target is the voter with the longest log.
     wanted: Option<NodeId>,
     /// The commit index at the last tick.
     committed: u64,
-    /// This node closes, and tries to transfer leadership until then.
+    /// This node closes, and tries to transfer leadership until this deadline.
     leaves_until: Option<u64>,
-    /// This node is losing its vote, and transfers leadership to one of these first.
+    /// This node is losing its vote, and transfers leadership to one of these voters first.
     aside: BTreeSet<NodeId>,
     election_ticks: usize,
-    /// Remaining ticks in which it does not do so again. Otherwise two such nodes could pass leadership to and fro.
+    /// Ticks until this node may start another transfer to `aside`. Without this pause, two nodes that lose their votes
+    /// could pass leadership back and forth.
     aside_rest_ticks: usize,
 }
 
@@ -54,7 +55,7 @@ impl Transfers {
         self.aside_rest_ticks = self.aside_rest_ticks.saturating_sub(1);
     }
 
-    /// A call to make `to` the leader, or any other node. Returns the answer if it is known.
+    /// Handles a call to make `to` the leader; `None` means any other voter. Returns the answer if it is known at once.
     pub fn ask(
         &mut self,
         raw: &RawNode<LogView>,
@@ -118,7 +119,7 @@ impl Transfers {
         self.leaves_until = Some(self.leaves_until.map_or(deadline_ns, |earlier| earlier.min(deadline_ns)));
     }
 
-    /// This node, if it leads, transfers leadership to one of `voters`. Without voters, that is cancelled.
+    /// This node, if it leads, transfers leadership to one of `voters`. An empty set cancels that.
     pub fn transfer_away(&mut self, voters: BTreeSet<NodeId>, calls: &WaitingCalls<()>) {
         let is_off = voters.is_empty() && !self.aside.is_empty();
         self.aside = voters;
@@ -213,7 +214,8 @@ impl Transfers {
         }
     }
 
-    /// The ready voter with the longest log. Until it has the rest of the log, raft-rs takes no proposals.
+    /// The ready voter with the longest log. The longest is best, because raft-rs takes no proposals until the target
+    /// has the rest of the log.
     fn target(&self, raw: &RawNode<LogView>, routes: &BTreeSet<NodeId>) -> Option<NodeId> {
         let raft = &raw.raft;
         // The target would ignore the request while a membership change is not applied.

@@ -1,5 +1,5 @@
-//! The limits of a node, and how often each has refused something. Everything that the application, a peer, a
-//! client or an unauthenticated sender can make grow has a limit.
+//! The limits of a node, and how often each has refused something. Every resource that the application, a peer, a
+//! client or an unauthenticated sender can consume has a limit.
 
 use std::cell::Cell;
 
@@ -28,7 +28,7 @@ pub enum Limit {
     MaxClients,
     /// Connections of clients from one address.
     MaxClientsPerAddress,
-    /// Keys of proposals that the cluster remembers.
+    /// Idempotency keys that the cluster remembers.
     Keys,
     /// Sessions of clients in the cluster.
     ClientSessions,

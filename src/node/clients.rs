@@ -34,7 +34,7 @@ const RENEWALS: u32 = 4;
 /// applied yet are not counted, so a client can exceed it.
 const LOCKS_MAX: usize = 10_000;
 
-/// The reason of failures that no call of a client should have.
+/// The reason that a client gets for failures without a more specific one.
 const INCOMPLETE: &str = "the node could not complete the call";
 
 /// What a node knows about the clients of one group.
@@ -61,7 +61,7 @@ pub(super) struct ClientContext<'a> {
     pub routes: &'a dyn Routes,
     /// The commands of all clients, counted by outcome.
     pub counts: &'a mut ForClients,
-    /// See `GroupClients`.
+    /// The kinds of groups that this node's application uses, with the number of replicas of each.
     pub kinds: &'a BTreeMap<String, u64>,
 }
 
@@ -113,7 +113,7 @@ struct ConnectedClient {
     follows: Option<u64>,
     /// The session could not be opened. The next tick tries again.
     must_reopen: bool,
-    /// Whether it may close its session. One that may only read could have named another client's.
+    /// Whether the client may close its session. A read-only client could have named the session of another client.
     owns_session: bool,
     /// When the client connected, and when its last call arrived.
     since: Duration,
@@ -161,7 +161,7 @@ impl ClientCall {
     }
 }
 
-/// A call to answer once the application has applied enough.
+/// A call to answer once the application has applied the call's index.
 #[derive(Debug)]
 struct WaitingCall {
     call: ClientCall,
@@ -249,7 +249,7 @@ impl HostedClients {
                 ClientRequest::Close => {
                     let left = self.connected.remove(&connection);
                     if let Some(left) = left.filter(|client| client.session != 0 && client.owns_session) {
-                        self.propose_alone(context, &SessionAction::Close { client: left.session });
+                        self.propose_session_action(context, &SessionAction::Close { client: left.session });
                     }
                 }
             }
@@ -327,7 +327,7 @@ impl HostedClients {
         context.send(connection, ToClient::Expired);
     }
 
-    fn propose_alone(&mut self, context: &mut ClientContext<'_>, action: &SessionAction) {
+    fn propose_session_action(&mut self, context: &mut ClientContext<'_>, action: &SessionAction) {
         let token = self.next_token();
         // Without a leader, renewals would pile up.
         let is_renewal = matches!(action, SessionAction::Renew { .. });
@@ -360,7 +360,7 @@ impl HostedClients {
             let sessions = self.connected.values().map(|client| client.session);
             let clients = sessions.filter(|session| *session != 0).collect::<Vec<_>>();
             if !clients.is_empty() {
-                self.propose_alone(context, &SessionAction::Renew { clients });
+                self.propose_session_action(context, &SessionAction::Renew { clients });
             }
         }
     }
@@ -382,7 +382,7 @@ impl HostedClients {
         }
         context.replica.engine.handle_abandoned(|token| ended.contains_key(&token));
         for (connection, number) in ended.into_values() {
-            // The connection counts the commands without an answer.
+            // The connection counts unanswered commands, so each one needs an answer.
             context.send(connection, ToClient::Refused { number, is_unsent: false, reason: INCOMPLETE.to_owned() });
         }
     }
@@ -421,7 +421,7 @@ impl HostedClients {
         } else if kind == CommandKind::Group && context.replica.group != FIRST_GROUP {
             Some("only the first group knows which groups there are".to_owned())
         } else if kind == CommandKind::Coordination {
-            self.why_no_claim(context, client, payload)
+            self.why_lock_refused(context, client, payload)
         } else if kind == CommandKind::Group {
             match change_of_groups(context.kinds, context.host, payload) {
                 Ok(action) => {
@@ -447,7 +447,7 @@ impl HostedClients {
 
     /// Returns why a command about locks is refused, if it is. A command that cannot be decoded must not reach the log:
     /// every node would stop at it.
-    fn why_no_claim(&mut self, context: &mut ClientContext<'_>, client: NodeId, payload: &[u8]) -> Option<String> {
+    fn why_lock_refused(&mut self, context: &mut ClientContext<'_>, client: NodeId, payload: &[u8]) -> Option<String> {
         match coordination::CoordinationAction::decode(payload) {
             None => Some(format!("node {} does not know this request about a lock: upgrade it", context.host)),
             Some(coordination::CoordinationAction::Acquire { name, note, .. })
@@ -515,7 +515,7 @@ impl HostedClients {
 
     // Answers
 
-    /// Handles the end of a client's call. Returns that of any other call.
+    /// Handles the end of a client's call. If the call is not a client's, returns `end` unchanged.
     pub(super) fn answer(&mut self, context: &mut ClientContext<'_>, token: Token, end: CallEnd) -> Option<CallEnd> {
         if !is_clients(token) {
             return Some(end);
@@ -543,7 +543,7 @@ impl HostedClients {
     fn close_unused(&mut self, context: &mut ClientContext<'_>, answer: &coordination::ClaimAnswer) {
         let coordination::ClaimAnswer::Session(session @ 1..) = *answer else { return };
         if !self.connected.values().any(|client| client.session == session) {
-            self.propose_alone(context, &SessionAction::Close { client: session });
+            self.propose_session_action(context, &SessionAction::Close { client: session });
         }
     }
 
@@ -677,7 +677,8 @@ impl HostedClients {
     }
 }
 
-/// Checks a client's request to create or remove a group. The nodes' programs say how many replicas a new one has.
+/// Checks a client's request to create or remove a group. This node's application, not the client, decides how many
+/// replicas a new group has.
 fn change_of_groups(
     kinds: &BTreeMap<String, u64>,
     host: NodeId,

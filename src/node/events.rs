@@ -149,7 +149,7 @@ impl Node {
             }
             // The network has logged refusals.
             NetworkEvent::Refused { .. } | NetworkEvent::Raft { .. } => {}
-            // The gate refuses all snapshots before the cluster is formed.
+            // `Gate` refuses all snapshots before the cluster is formed.
             NetworkEvent::SnapshotReceived { .. } => {}
             NetworkEvent::Client { connection, requests } => self.take_client(connection, &requests, routes),
             NetworkEvent::ClientLeft { connection } => self.client_left(connection, routes),
@@ -263,7 +263,8 @@ impl Node {
         }
     }
 
-    /// Dials a peer at the address that it advertises itself. The one in `members=` only serves to find it first.
+    /// Dials a peer at the address that it advertises itself. The address in `members=` only serves for the first
+    /// contact.
     fn follow_address(&mut self, peer: NodeId, advertised: &str, routes: &dyn Routes) {
         if advertised.is_empty() {
             return;

@@ -1,5 +1,5 @@
-//! Clients of groups besides the first one. A client names its group when it opens its session there, and waits until this
-//! node's application uses the group.
+//! Clients of groups besides the first one. A client names its group when it opens its session there, and waits until
+//! this node's application uses the group.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub(super) const STOPPED: &str = "the node's copy of the group has stopped";
 /// Which group each client uses.
 #[derive(Default)]
 pub(super) struct GroupClients {
-    /// The groups of all connections that use another one than the first.
+    /// The group of each connection, unless that is the first group.
     groups: BTreeMap<u64, GroupId>,
     /// The connections that wait for their group.
     entering: BTreeMap<u64, Entering>,
@@ -28,7 +28,7 @@ pub(super) struct GroupClients {
     kinds: BTreeMap<String, u64>,
 }
 
-/// A client that waits for its group: what it has sent.
+/// The `OpenGroup` request of a client that waits for its group.
 #[derive(Clone, Copy)]
 struct Entering {
     session: NodeId,
@@ -38,11 +38,11 @@ struct Entering {
 
 /// What a node does with a client that wants to use a group.
 enum Door {
-    /// Lets it.
+    /// The client may use the group.
     Open,
-    /// Lets it wait.
+    /// The client waits.
     Closed,
-    /// Sends it away, for this reason, to these members.
+    /// The client is refused for this reason, and redirected to these members.
     Barred(Problem, String, Vec<NodeId>),
 }
 
@@ -74,7 +74,7 @@ impl Node {
         self.with_clients(group, routes, |clients, context| clients.left(context, connection));
     }
 
-    /// Lets the clients use their groups that had to wait for them.
+    /// Opens the sessions of waiting clients whose groups are ready, and redirects those that this node cannot serve.
     pub(super) fn admit_to_groups(&mut self, routes: &dyn Routes) {
         let entering =
             self.hosting.group_clients.entering.iter().map(|(connection, entering)| (*connection, *entering));
@@ -140,7 +140,7 @@ impl Node {
         }
     }
 
-    /// Lets the clients of a group act. Wakes the group.
+    /// Wakes a group, and calls `act` with its clients. Returns `None` if the group has no replica here.
     pub(super) fn with_clients<T>(
         &mut self,
         group: GroupId,
@@ -153,7 +153,7 @@ impl Node {
         self.watch_clients(group, routes, act)
     }
 
-    /// [`Self::with_clients`], for what does not call the engine: it lets the group rest.
+    /// Like [`Self::with_clients`], but does not wake the group (rule G3). For actions that do not call the engine.
     pub(super) fn watch_clients<T>(
         &mut self,
         group: GroupId,

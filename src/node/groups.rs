@@ -1,5 +1,6 @@
-//! This node's replicas of groups besides the first one. The table in the first group's state says which groups there are,
-//! and on which members ([`crate::engine::group_table`]). The leader of each group adapts the group's members to that.
+//! This node's replicas of groups besides the first one. The table in the first group's state says which groups there
+//! are, and on which members ([`crate::engine::group_table`]). The leader of each group adapts the group's members to
+//! that.
 //!
 //! | file | what it is |
 //! |---|---|
@@ -39,18 +40,18 @@ use crate::port::{CallEnd, Cursor, DRIVER_TOKEN};
 use crate::storage::snapshot::SnapshotName;
 use crate::transport::admin::groups::GroupCounts;
 
-/// How long a node leads a group before it transfers leadership to the voter that is meant to lead or has less to do, and
-/// the time between two attempts. So the leaders are spread over the voters again after one has returned.
+/// How long a node leads a group before it transfers leadership to the voter that is meant to lead or has less to do,
+/// and the time between two attempts. So the leaders are spread over the voters again after one has returned.
 const SPREAD_EVERY: Duration = Duration::from_secs(10);
 
-/// All groups together may keep as many entries in memory as the first one. Each gets at most 1/16.
+/// All groups together may keep as many entries in memory as the first one. Each group gets at most 1/16 of that.
 const SHARES_MIN: usize = 16;
 
-/// A log with as many entries is shortened when there is little room.
+/// When disk space is low, a group's log is compacted if it has this many entries or bytes.
 const LONG_LOG: u64 = 1000;
 const LONG_LOG_BYTES: u64 = 4 << 20;
 
-/// A group's replica, and what the host does for it.
+/// A group's replica, with the node's bookkeeping for it.
 struct GroupReplica {
     replica: Replica,
     application: Application,
@@ -71,11 +72,11 @@ struct GroupReplica {
 
 /// The application of a group on this node.
 enum Application {
-    /// None has used the group since the node's start.
+    /// No application has used the group since the node's start.
     Missing,
-    /// It applies entries. This is its applied index.
+    /// The application applies entries. The cursor has its applied index.
     Open(Arc<Cursor>),
-    /// It has ended. The next one is handed the whole state again.
+    /// The application has ended. The next one is handed the whole state again.
     Closed,
 }
 
@@ -96,7 +97,7 @@ pub struct GroupReplicas {
     shares: usize,
     /// The groups that were polled in this round.
     polled: Vec<GroupId>,
-    /// Since when this node, as the cluster's leader, does not reach a voter.
+    /// On the first group's leader: the disconnected voters, and since when they are disconnected.
     unreached: BTreeMap<NodeId, Duration>,
     /// Whether a change of the table is pending that this node has requested by itself.
     changes_table: bool,
@@ -104,7 +105,7 @@ pub struct GroupReplicas {
     removing: BTreeMap<GroupId, Vec<SnapshotName>>,
     /// The sum over all replicas.
     counts: GroupCounts,
-    /// How busy the leaders on each node are.
+    /// The load of the groups that each node leads.
     pub(super) balance: Balance,
 }
 
@@ -141,7 +142,7 @@ impl GroupReplicas {
         Some(&mut found.replica)
     }
 
-    /// Whether the replica of a group does not rest.
+    /// Whether the replica of a group gets ticks (rule G3).
     pub(super) fn is_awake(&self, group: GroupId) -> bool {
         self.awake.contains(&group)
     }
@@ -174,7 +175,7 @@ impl GroupReplicas {
         self.served.iter().filter_map(|group| self.clients(*group))
     }
 
-    /// The groups for whose clients there is something to propose.
+    /// The groups in which sessions of clients must be renewed or opened again.
     pub(super) fn with_due_clients(&self, now: Duration) -> Vec<GroupId> {
         let is_due = |group: &&GroupId| self.clients(**group).is_some_and(|clients| clients.is_due(now));
         self.served.iter().filter(is_due).copied().collect()
@@ -251,7 +252,7 @@ impl GroupReplicas {
         self.alarms.first().map_or(u64::MAX, |(at_ns, _)| *at_ns)
     }
 
-    /// The node closes: this node's leaders transfer their leadership, which takes until then at most.
+    /// The node closes: this node's leaders transfer their leadership, and give up at `until_ns`.
     pub(super) fn leave(&mut self, until_ns: u64) {
         self.for_each(|replica| replica.engine.handle_leaving(until_ns));
     }
@@ -302,7 +303,8 @@ impl GroupReplica {
         }
     }
 
-    /// The group is gone: operators' tools get an answer. The application's calls end with it.
+    /// The group was removed: fails the calls of operators' tools. The application's calls end when its group is
+    /// closed.
     fn refuse_tools(&mut self, outputs: &mut VecDeque<Output>) {
         let calls = self.replica.engine.close();
         for token in calls.iter().filter_map(Effect::caller).filter(|token| is_of_tool(*token)) {
@@ -319,12 +321,14 @@ impl GroupReplica {
     }
 }
 
-/// Whether a call is an operator's tool's. Those of clients, and this node's own, have both bits.
+/// Whether a call comes from an operator's tool. The tokens of clients' calls and of this node's own calls have both
+/// bits of [`CLIENT_TOKEN`].
 fn is_of_tool(token: Token) -> bool {
     token & CLIENT_TOKEN == DRIVER_TOKEN
 }
 
-/// Into how many parts so many groups divide their memory. This changes rarely, because all groups must learn of it.
+/// Into how many shares the memory is divided for this many groups. The result changes rarely, because each change
+/// updates all engines.
 fn shares_of(groups: usize) -> usize {
     groups.next_power_of_two().max(SHARES_MIN)
 }

@@ -33,8 +33,8 @@ pub struct NodeRecord {
     /// A random number, drawn at each start. It distinguishes two copies of a directory that are started at the same
     /// time.
     pub nonce: u64,
-    /// The nonces of earlier starts, latest first, at most [`EARLIER_MAX`]. A peer that has admitted one of these
-    /// starts refuses a copy of the directory that lacks it, however often the copy was started since.
+    /// The nonces of earlier starts, latest first, at most [`EARLIER_MAX`]. A peer that has accepted a connection from
+    /// one of these starts refuses a copy of the directory that lacks it, however often the copy was started since.
     pub earlier: Vec<u64>,
     /// The number of the last batch in the log at this start, and at earlier ones, latest first. Older releases did not
     /// record it, so their starts are missing.
@@ -144,7 +144,7 @@ pub struct StartNonces {
 }
 
 impl StartNonces {
-    /// Draws them with the operating system's generator.
+    /// Draws the numbers with the operating system's generator.
     pub fn new() -> Result<Self, getrandom::Error> {
         let mut identity = [0; 16];
         getrandom::fill(&mut identity)?;
@@ -153,7 +153,7 @@ impl StartNonces {
     }
 }
 
-/// Whether this record's node does not belong to a cluster yet, and has not agreed to form one.
+/// Whether this record's node has neither joined a cluster nor agreed to form one.
 pub fn is_unformed(record: &[u8]) -> bool {
     NodeRecord::decode(record).is_some_and(|record| record.stage == FormationStage::Unformed)
 }

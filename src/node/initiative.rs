@@ -50,9 +50,9 @@ impl Initiative<'_> {
     }
 
     /// Requests the vote of a node that joined by name. The leader grants it once the node has caught up. The same
-    /// change removes the former member of this name. Its data directory is lost: otherwise this node would have
-    /// continued as that member. A former member without a name, such as a founder that was lost early, is recognised
-    /// by its address.
+    /// change removes the former member of this name. That member's data directory is lost: otherwise this node would
+    /// have continued as that member. A former member without a name, such as a founder that was lost early, is
+    /// recognised by its address.
     fn promotion(&self) -> Option<Vec<Change>> {
         let (me, name, advertised) = (self.id(), self.name?, &self.members.advertise);
         let membership = self.engine.membership();
@@ -77,8 +77,8 @@ impl Initiative<'_> {
     }
 }
 
-/// Returns the metadata that the log should contain for a node with this name and these metadata of its own; `None` if
-/// it does already.
+/// Returns the metadata that the log should contain for a node with this name and its `own` metadata; `None` if they
+/// equal `known`, the metadata in the log.
 fn unknown(name: Option<&String>, own: Option<&Metadata>, known: &Metadata) -> Option<Metadata> {
     let mut metadata = own.unwrap_or(known).clone();
     metadata.extend(name.map(|name| (NAME.into(), name.clone())));
@@ -102,8 +102,8 @@ fn correction(
     differs.then(|| Change::Update { id, identity, address: advertise.clone(), metadata })
 }
 
-/// Returns the running member of this name, unless it has this data directory. While it runs, no other node may take
-/// its name.
+/// Returns a running member that has this name and another data directory than `identity`. While that member runs, no
+/// other node may take its name.
 pub fn runs_under(
     name: &str,
     identity: Identity,

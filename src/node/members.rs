@@ -1,5 +1,5 @@
-//! What follows from changes of the members: which peers to dial, and which to inform. Sends the changes on which
-//! `initiative` decides.
+//! What follows from changes of the members: which peers to dial, and which to inform. Also requests the changes that
+//! `initiative` chooses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::node::initiative::Initiative;
 use crate::port::{Completion, Ended};
 use crate::transport::Source;
 
-/// The time limit for one attempt at such a change.
+/// The timeout of a change that this node requests by itself.
 const OWN_CHANGE: Duration = Duration::from_secs(5);
 /// How long a removed member may stay connected, so that it learns of its removal and disconnects by itself.
 const REMOVED_GRACE: Duration = Duration::from_secs(2);
@@ -139,7 +139,7 @@ impl Node {
     }
 
     /// This node no longer belongs to the cluster. If it was removed, a peer may have reported that before this node
-    /// has applied the change. So calls that requested exactly this have succeeded.
+    /// has applied the change. So calls that requested only this node's removal have succeeded.
     pub fn handle_ended(&mut self, ended: Ended, routes: &dyn Routes) {
         if ended != Ended::Removed {
             return;
@@ -209,8 +209,8 @@ impl Node {
         self.now.clock.boottime_ns.saturating_add(OWN_CHANGE.as_nanos() as u64)
     }
 
-    /// Any lock command of this start frees the locks of an earlier one. That process has ended: otherwise this one could
-    /// not open the data directory.
+    /// Any lock command of this start frees the locks of an earlier start. That start's process has ended: otherwise
+    /// this process could not open the data directory.
     fn free_claims_of_earlier_start(&mut self) {
         self.changes.own += 1;
         let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());

@@ -1,4 +1,4 @@
-//! What one host of a cluster decides around its engine. It has no clock, files, sockets or threads: events and the
+//! All decisions of a node outside of its engines. This module has no clock, files, sockets or threads: events and the
 //! time go in, and outputs come out, in the order in which they must be carried out. Comments name rules, such as P1:
 //! they are listed in docs/internals.md.
 //!
@@ -8,7 +8,7 @@
 //! | file | what it is |
 //! |---|---|
 //! | [`round`] | the order of the steps in which both environments run a node |
-//! | [`output`] | what the environment does for a node, and what a node asks it |
+//! | [`output`] | what the environment does for a node, and what a node asks its network |
 //! | `clients` | what a node does for the clients of a group, which have no replica |
 //! | `group_clients` | which group each client uses |
 //! | `events` | events of the network |
@@ -16,7 +16,7 @@
 //! | [`identity`] | the node record |
 //! | `records` | when the node record is written |
 //! | [`peer_record`] | what the node record contains about a peer, to detect data directories that were rolled back |
-//! | [`replica`] | one Raft group on this host: its engine, and the progress of its application |
+//! | [`replica`] | one Raft group on this node: its engine, and the progress of its application |
 //! | [`groups`] | the replicas of all groups besides the first one |
 //! | `requests` | requests of the application |
 //! | `snapshot_files` | when the files of unused snapshots are removed |
@@ -24,7 +24,7 @@
 //! | [`initiative`] | changes of the members that a node requests by itself |
 //! | `ticks` | when the engine's clock ticks, and how long a node may sleep |
 //! | `tuning` | times and limits |
-//! | `trouble` | why there is no connection, no leader, or no cluster yet |
+//! | `trouble` | texts for errors and logs: who leads, and why there is no connection, no leader, or no cluster yet |
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -111,7 +111,7 @@ pub struct NodeSettings {
     pub is_new_process: bool,
 }
 
-/// One host of a cluster.
+/// One node of a cluster, with its replicas of all groups.
 pub struct Node {
     id: NodeId,
     settings: NodeSettings,
@@ -133,7 +133,7 @@ pub struct Node {
     reporting: Reporting,
 }
 
-/// A node's part as the host of clients.
+/// What a node keeps for the clients that it serves (as their *host*).
 #[derive(Default)]
 struct Hosting {
     /// The clients of the first group.
@@ -167,7 +167,7 @@ impl Closing {
 
 /// What a node has to report in its status, and what it has logged.
 struct Reporting {
-    /// Whether anything in the status but its figures may have changed.
+    /// Whether the status may have changed, apart from its counters and indexes.
     has_news: bool,
     /// Limits how often the same message is logged.
     log_limiter: LogLimiter<Duration>,
@@ -217,7 +217,7 @@ impl Node {
         self.put(Output::Deliver(self.replica.group, completion));
     }
 
-    /// This host's replica of a group, which wakes for a call or an event.
+    /// Returns this node's replica of a group, and wakes it for a call or an event (rule G3).
     pub fn replica_of(&mut self, group: GroupId) -> Option<&mut Replica> {
         match group == self.replica.group {
             true => Some(&mut self.replica),
@@ -225,7 +225,7 @@ impl Node {
         }
     }
 
-    /// The engine of a group, for a call of an operator's tool; `None` if this host has no replica of it.
+    /// The engine of a group, for a call of an operator's tool; `None` if this node has no replica of it.
     pub fn engine_of(&mut self, group: GroupId) -> Option<&mut Engine> {
         self.replica_of(group).map(|replica| &mut replica.engine)
     }
@@ -238,7 +238,7 @@ impl Node {
         self.reporting.log_limiter.may_log(what, self.now.up)
     }
 
-    /// Whether anything in the status but its figures has changed since the last call.
+    /// Whether the status may have changed since the last call, apart from its counters and indexes.
     pub fn take_news(&mut self) -> bool {
         std::mem::take(&mut self.reporting.has_news)
     }
@@ -263,7 +263,7 @@ impl Node {
         }
     }
 
-    /// Data has become durable. Readies and node records do so in the order of their outputs (rule P1).
+    /// Data has become durable. Readies and node records become durable in the order of their outputs (rule P1).
     pub fn handle_durable(&mut self, Durable { groups, node_record, removed }: Durable) {
         let has_snapshot = !removed.is_empty() || groups.values().any(|readies| readies.snapshot.is_some());
         for (group, DurableReadies { through, snapshot }) in groups {
@@ -388,8 +388,8 @@ impl Node {
         }
     }
 
-    /// Returns the connected clients of the first group that have a session: the connection, the session, the time since
-    /// the client connected, and the time since its last call.
+    /// Returns the connected clients of the first group that have a session: the connection, the session, the time
+    /// since the client connected, and the time since its last call.
     pub fn connected_clients(&self) -> impl Iterator<Item = (u64, NodeId, Duration, Duration)> + '_ {
         self.hosting.first.connected_clients(self.now.up)
     }
@@ -402,8 +402,8 @@ impl Node {
         (clients, calls, self.hosting.counts)
     }
 
-    /// Hands the application what the engine has applied, unless the `queued` bytes that already wait for it are too many
-    /// (rule C1).
+    /// Hands the application what the engine has applied, unless the `queued` bytes that already wait for it are too
+    /// many (rule C1).
     ///
     /// # Errors
     /// The log cannot be read.
@@ -447,8 +447,8 @@ impl Node {
         }
     }
 
-    /// Puts out the last completions for the application. If the node ends properly (`clean`), it also informs the
-    /// peers what its disk holds; [`Self::record_at_end`] then stores what theirs hold.
+    /// Queues the last completions for the application. If the node ends properly (`clean`), it also informs the peers
+    /// what its disk holds; [`Self::record_at_end`] then stores what the peers' disks hold.
     pub fn finish(&mut self, clean: bool) {
         if !clean {
             // The outputs of the failed round must not take effect.

@@ -13,7 +13,7 @@ use crate::storage::snapshot::SnapshotName;
 use crate::transport::client::messages::Problem;
 use crate::transport::{Rejected, Source};
 
-/// An action for the environment. It carries them out in order, and the process may end between any two.
+/// An action for the environment, which carries out actions in order, and the process may end between any two.
 #[derive(Debug)]
 pub enum Output {
     /// Make this durable after all earlier tasks, then call [`Node::handle_durable`](super::Node::handle_durable).
@@ -119,8 +119,8 @@ pub enum Task {
         /// The record's key and value.
         record: (Vec<u8>, Vec<u8>),
     },
-    /// Remove this group from the log. Nothing waits until that is durable: a node that finds a removed group in its log
-    /// removes it again.
+    /// Remove this group from the log. Nothing waits until that is durable: a node that finds a removed group in its
+    /// log removes it again.
     RemoveGroup(GroupId),
 }
 
@@ -145,7 +145,7 @@ pub struct DurableReadies {
 }
 
 impl Durable {
-    /// Adds a task that is made durable after all that are in here.
+    /// Adds a task that becomes durable after all tasks added before.
     pub fn add(&mut self, task: &Task) {
         match task {
             Task::Ready(group, persist) => {

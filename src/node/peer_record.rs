@@ -1,7 +1,7 @@
 //! What a node remembers of a peer, to detect that the peer's data directory was rolled back or replaced by an older
 //! copy: such a directory lacks data that the peer has already relied on (rule S2).
 //!
-//! A node's messages rest only on durable data, so its disk must hold at least what its messages have claimed. A peer
+//! A node's messages rely only on durable data, so its disk must hold at least what its messages have claimed. A peer
 //! that starts again states in its handshake what its disk holds ([`DurableState`]). A node that remembers more than
 //! that refuses it.
 
@@ -17,7 +17,7 @@ use crate::transport::{Hello, Refusal, RefusalCode};
 pub struct PeerRecord {
     /// The identity of the peer's data directory. All other fields are about this directory.
     pub identity: Identity,
-    /// The boot number of the last start that was admitted.
+    /// The boot number of the peer's last start that this node has accepted.
     pub boot: u64,
     /// The nonce of that start.
     pub nonce: u64,
@@ -36,7 +36,7 @@ impl PeerRecord {
     /// Checks whether `hello` can come from the peer that is remembered. `me` is this node.
     ///
     /// # Errors
-    /// The reason why it cannot, which the peer is sent.
+    /// The reason why it cannot. It is sent to the peer.
     pub fn check(&self, me: NodeId, hello: &Hello) -> Result<(), Refusal> {
         if hello.identity != self.identity || mutants::on(Mutant::AdmitOldCopy) {
             // Before the cluster is formed, a data directory may be replaced, because it has acknowledged nothing (rule
@@ -94,8 +94,8 @@ impl PeerRecord {
         Ok(())
     }
 
-    /// Checks the log of all groups at the first start after the one that is remembered. Later starts do not count: each
-    /// writes to the log, so that of an older copy would soon be long enough.
+    /// Checks the log of all groups at the first start after the one that is remembered. Later starts do not count:
+    /// each writes to the log, so the log of an older copy would soon be long enough.
     fn check_log(&self, ago: usize, hello: &Hello) -> Result<(), String> {
         match hello.found_batches.get(ago - 1) {
             Some(found) if *found < self.batch => {
@@ -105,7 +105,8 @@ impl PeerRecord {
         }
     }
 
-    /// Remembers an admitted start. Returns whether it is new. A new one must be durable before the peer is answered.
+    /// Remembers the start of a peer whose handshake is accepted. Returns whether the start is new. A new start must be
+    /// durable before the peer is answered.
     pub fn admit(&mut self, hello: &Hello) -> bool {
         if hello.identity != self.identity {
             *self = Self { identity: hello.identity, ..Self::default() };

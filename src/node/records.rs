@@ -1,5 +1,5 @@
 //! Decides when to write the node record. The record contains the stage of forming the cluster, the peers' starts that
-//! were admitted, and what the peers' disks hold.
+//! this node has accepted, and what the peers' disks hold.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -138,8 +138,8 @@ impl Node {
         }
     }
 
-    /// Sends what a peer may have missed: this node's stage of forming the cluster, the index up to which its disk holds
-    /// everything committed, and the load of its leaders.
+    /// Sends what a peer may have missed: this node's stage of forming the cluster, the index up to which its disk
+    /// holds everything committed, and the load of the groups that it leads.
     pub(super) fn send_reports(&mut self, peer: NodeId) {
         let report = self.members.borrow().formation.report().encode();
         self.send(peer, Packet::Formation(report));

@@ -1,4 +1,4 @@
-//! This host's replica of one Raft group: its engine, and the progress of its application.
+//! This node's replica of one Raft group: its engine, and the progress of its application.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const APPLY_BYTES_PER_ROUND: usize = 1 << 20;
 /// How much the application may be handed.
 #[derive(Clone, Copy)]
 pub(super) struct Room {
-    /// No more entries once so many bytes wait for the application.
+    /// The application is handed no more entries once this many bytes wait for it.
     pub most: usize,
     /// The size of one batch, in bytes.
     pub batch: usize,
@@ -73,7 +73,7 @@ impl Replica {
         }
     }
 
-    /// The room for an application that has no other beside it.
+    /// The limits for an application that shares them with no other group.
     pub(super) fn room(&self, tuning: &Tuning) -> Room {
         Room { most: tuning.max_unapplied_bytes, batch: self.apply_bytes }
     }
@@ -180,9 +180,9 @@ impl Replica {
                 let reason = "a group has the members of its cluster: change those".to_owned();
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }
-            // The host handles answers to clients, and the end of the application. The driver handles the opening of
-            // groups and differences between replicas, since it keeps the ports and the status. Clients need `Follow`: a
-            // node always has its own application's applied index.
+            // `Node` handles answers to clients, and the end of the application. The driver handles the opening of
+            // groups and differences between replicas, since it keeps the ports and the status. Only clients need
+            // `Follow`: a node always has its own application's applied index.
             Request::ApplicationAnswers(_)
             | Request::OfferGroups { .. }
             | Request::Client(_)
@@ -197,7 +197,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Carries out an effect of the engine, unless the host has to do more about it.
+    /// Carries out an effect of the engine, except for the parts that `Node` handles.
     pub(super) fn run(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
         let group = self.group;
         let completion = match effect {
@@ -222,7 +222,7 @@ impl Replica {
             Effect::Overtaken { token, index, deadline_ns } => {
                 return self.overtaken.push(Overtaken { token, index, deadline_ns });
             }
-            // Only those of the first group matter, and the host takes care of them.
+            // These effects matter only in the first group, where `Node` handles them.
             Effect::Membership | Effect::Groups(_) => return,
             Effect::Ended(token, end) => Completion::Ended(token, end),
             Effect::Leadership(leadership) => Completion::Leadership(leadership),
@@ -235,7 +235,7 @@ impl Replica {
         self.answer_overtaken(|it| it.deadline_ns <= now_ns, outputs);
     }
 
-    /// Ends all these calls, because the node ends.
+    /// Ends all calls in `overtaken`, because the node ends.
     pub(super) fn answer_all(&mut self, outputs: &mut VecDeque<Output>) {
         self.answer_overtaken(|_| true, outputs);
     }

@@ -6,7 +6,7 @@ use super::{Moment, Node, Routes};
 use crate::engine::{Fault, GroupId};
 use crate::port::Ended;
 
-/// What runs a node: the driver, or the simulator. Only [`round`] decides the order of these steps.
+/// The environment that runs a node: the driver, or the simulator. Only [`round`] decides the order of these steps.
 pub trait Environment {
     /// Why the node cannot continue.
     type Stop: From<Fault> + From<Ended>;

@@ -17,7 +17,8 @@ pub(super) struct SnapshotFiles {
 }
 
 impl Node {
-    /// Removes the files of unused snapshots, unless it has just done so. Called when there are some, and with each tick.
+    /// Removes the files of unused snapshots, at most once per [`PAUSE`]. Called when a snapshot has become unused, and
+    /// at each tick.
     pub(super) fn remove_unused_snapshots(&mut self) {
         let SnapshotFiles { has_unused, removed_at } = &mut self.snapshot_files;
         let is_early = removed_at.is_some_and(|at| self.now.up.saturating_sub(at) < PAUSE);

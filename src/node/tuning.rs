@@ -57,7 +57,8 @@ pub struct Tuning {
     pub tls: Option<transport::tls::Files>,
     /// From where operators' tools may connect.
     pub admin_from: AdminFrom,
-    /// After this time out of reach, a member's replicas of groups that are only on some members move to others.
+    /// After a member has been unreachable for this long, its replicas move to other members. This concerns only groups
+    /// that are not on all members.
     pub absence_timeout: Duration,
 }
 
@@ -102,7 +103,7 @@ impl Tuning {
     }
 
     /// Reduces the sizes so that the log, with all that is written between two snapshots, fits into its share of a
-    /// small volume. If the size of the log never triggers snapshots, that stays so.
+    /// small volume. A `snapshot_bytes` of `u64::MAX` (never) is left unchanged.
     pub fn fit(&mut self, share_bytes: u64) {
         self.log_bytes = self.log_bytes.min(share_bytes);
         if self.snapshot_bytes < u64::MAX {

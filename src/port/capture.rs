@@ -45,7 +45,7 @@ pub struct CaptureOutcome {
     pub result: Result<Arc<dyn SnapshotFile>, String>,
 }
 
-/// The captures of a node. When this is dropped, all unfinished ones fail.
+/// The captures of a node. When this is dropped, all unfinished captures fail.
 pub struct Captures(Arc<CaptureContext>);
 
 struct CaptureContext {
@@ -301,7 +301,7 @@ impl Job {
         }
     }
 
-    /// Drops the queued pieces, and wakes those that wait for room.
+    /// Drops the queued pieces, and wakes the application if it waits for room.
     fn release(&self) {
         let pieces = std::mem::take(&mut self.state.lock().pieces);
         drop(pieces);

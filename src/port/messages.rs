@@ -18,8 +18,8 @@ use crate::storage::snapshot::SnapshotFile;
 use crate::transport::admin::groups::{Filter, ListedGroup};
 
 /// Marks a token of the application whose answer is delivered before all other completions, and does not wait for the
-/// application's cursor. Together with [`DRIVER_TOKEN`], the bit has another meaning: it marks a host's calls for its
-/// clients.
+/// application's cursor. Together with [`DRIVER_TOKEN`], the bit has another meaning: it marks the calls that a node
+/// makes for its clients.
 pub const URGENT_TOKEN: Token = 1 << 62;
 
 /// The longest name of a lock, and the longest note, in bytes. They are limited because every snapshot contains them.
@@ -118,8 +118,8 @@ pub enum Request {
     },
     /// Answer the commands and queries of clients.
     ApplicationAnswers(Vec<ApplicationAnswer>),
-    /// Query the application on this client's host. The answer arrives like the result of a command, in a
-    /// [`Completion::Apply`].
+    /// Query the application on this client's host, the node that it is connected to. The answer arrives like the
+    /// result of a command, in a [`Completion::Apply`].
     Query {
         /// The pending call.
         token: Token,
@@ -139,8 +139,8 @@ pub enum Request {
         /// In nanoseconds; `u64::MAX` for none.
         at_ns: u64,
     },
-    /// A client is about to close while work under its locks goes on. Its session must end by itself, because the locks
-    /// would be free as soon as it is closed. Nodes have no such session.
+    /// A client is about to close while work under its locks goes on. Its session must be left to expire, because
+    /// closing the session would free the locks at once. Nodes have no such session.
     KeepSession,
     /// Run this client on the driver's thread.
     Client(UnstartedClient),
@@ -178,7 +178,7 @@ pub struct GroupListing {
     pub token: Token,
     /// Which groups to list.
     pub filter: Filter,
-    /// Which ones come first.
+    /// The order of the list.
     pub order: GroupOrder,
     /// The largest number of groups to list.
     pub most: usize,
@@ -232,7 +232,7 @@ pub enum Completion {
         /// The pending call.
         token: Token,
         /// The commands in the order of the log, and the index up to which they are complete. If `after` is too low,
-        /// the lowest value that can still be read.
+        /// the error is the lowest `after` that the log can still answer.
         result: Result<(Vec<Applied>, u64), u64>,
     },
     /// Take a snapshot of the application's state exactly as of now (rules C2, C3). This directly follows the
@@ -273,7 +273,7 @@ pub enum Completion {
     },
     /// The current leader, and whether this node leads and has applied all that was committed before its term.
     Leadership(Leadership),
-    /// There is another group, or its replica on this node was added or has moved away.
+    /// A group was created, or its replica on this node was added or has moved away.
     GroupAdded {
         /// The group.
         group: GroupId,

@@ -15,17 +15,17 @@ pub(super) enum Attempt {
     Due,
     /// Appended to this node's log as the leader of `term`.
     Appended { term: u64 },
-    /// Sent to a leader when this node was in `term`. The next is due at tick `retry`.
+    /// Sent to a leader when this node was in `term`. The next attempt is due at tick `retry`.
     Forwarded { to: NodeId, term: u64, retry: u64 },
-    /// Refused by the leader. The next is due at tick `retry`, after a reconnect, or under another leader.
+    /// Refused by the leader. The next attempt is due at tick `retry`, after a reconnect, or under another leader.
     Refused { by: NodeId, retry: u64 },
-    /// Too long for the leader, while an earlier attempt may be in a log. If it is not applied by tick `until`, and no
-    /// other leader takes it, its outcome is unknown.
+    /// Refused for good, such as for its length, while an earlier attempt may be in a log. If the command is not
+    /// applied by tick `until`, and no other leader takes it, its outcome is unknown.
     Barred { until: u64 },
 }
 
 impl Attempt {
-    /// The tick at which it is repeated or given up; `u64::MAX` for none.
+    /// The tick at which this attempt is repeated or given up; `u64::MAX` for none.
     fn ends_at(self) -> u64 {
         match self {
             Self::Forwarded { retry: at, .. } | Self::Refused { retry: at, .. } | Self::Barred { until: at } => at,
@@ -55,16 +55,16 @@ impl Pending {
     }
 }
 
-/// The proposals from the lowest number that has not ended, and sums over them. Only [`Self::replace`] changes an
-/// attempt.
+/// The proposals from the oldest pending one on, with counters over them. Only [`Self::replace`] may change an attempt,
+/// because it updates the counters.
 #[derive(Debug)]
 pub(super) struct Window {
     /// The number of `slots[0]`. All lower ones have ended.
     pub floor: u64,
     slots: VecDeque<Option<Pending>>,
-    /// Proposals that have not ended.
+    /// The number of proposals that have not ended.
     pub pending: usize,
-    /// Those whose next attempt is due.
+    /// The number of proposals whose next attempt is due.
     pub due: usize,
     /// No due attempt has a lower number.
     first_due: u64,
@@ -87,7 +87,7 @@ impl Window {
         self.slots.shrink_to_fit();
     }
 
-    /// Its numbers. The next proposal gets the end of the range.
+    /// The numbers in the window. The next proposal gets the end of the range.
     pub fn numbers(&self) -> Range<u64> {
         self.floor..self.floor + self.slots.len() as u64
     }
@@ -122,7 +122,7 @@ impl Window {
         Some(pending)
     }
 
-    /// Subtracts an attempt of `bytes` from the sums.
+    /// Subtracts an attempt of `bytes` from the counters.
     fn ended(&mut self, attempt: Attempt, bytes: usize) {
         match attempt {
             Attempt::Due => self.due -= 1,

@@ -11,10 +11,10 @@ use crate::port::results::Results;
 use crate::port::{Completion, Cursor, Proposal, Request};
 use crate::transport::client::messages::Problem;
 
-/// The application of one group may use 1/4 of the room for the entries that wait for the applications of groups.
+/// The groups share a budget for entries that wait for their applications. One group may use 1/4 of it.
 const QUEUE_DIVISOR: usize = 4;
 
-/// The size of a batch for a group's application if there is no such room left, in bytes.
+/// The size of a batch for a group's application once that budget is used up, in bytes.
 const SMALL_BATCH_BYTES: usize = 4 << 10;
 
 impl Node {
@@ -22,7 +22,7 @@ impl Node {
     /// commands.
     ///
     /// # Errors
-    /// Why it cannot, in one sentence.
+    /// Why the group cannot be opened, in one sentence.
     pub fn open_group(
         &mut self,
         group: GroupId,
@@ -42,7 +42,7 @@ impl Node {
         it.application = Application::Open(cursor);
         it.replica.results = results;
         it.replica.engine.set_snapshots_possible(takes_snapshots);
-        // Reports before this were lost.
+        // The new application has missed earlier reports of the leader.
         self.outputs.push_back(Output::Deliver(group, Completion::Leadership(it.replica.engine.leadership())));
         self.groups.due.insert(group);
         Ok(())
@@ -85,11 +85,12 @@ impl Node {
         Ok(())
     }
 
-    /// [`Self::hand_out`] for another group. `queued` bytes wait for its application, and `of_all` bytes for those of all
-    /// groups but the first one; this adds what it hands out.
+    /// [`Self::hand_out`] for another group. `queued` bytes wait for its application, and `of_all` bytes for the
+    /// applications of all groups but the first one. The bytes handed out are added to `of_all`.
     ///
-    /// These have as much room together as the first one's. Once it is used up, each gets a small batch whenever it has
-    /// applied all that it was handed. So an application that is slow, or hangs, holds up no other group.
+    /// These applications share a budget as large as that of the first group. Once it is used up, each application gets
+    /// a small batch whenever it has applied all that it was handed. So an application that is slow, or hangs, holds up
+    /// no other group.
     ///
     /// Returns false if entries may have been kept back. Then the application must wake the node with
     /// [`Self::handle_group_requests`] once it has applied all that it was handed.

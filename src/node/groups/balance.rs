@@ -1,24 +1,24 @@
-//! Lets the leaders follow the load. Each node measures what the groups that it leads have to do, and reports the sum
-//! to its peers. A node that carries clearly more than a peer transfers the leadership of some groups to it.
+//! Balances the leaders of groups by load. Each node measures the load of the groups that it leads, and reports the sum
+//! to its peers. A node with clearly more load than a peer transfers the leadership of some groups to that peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::engine::{GroupId, NodeId};
 
-/// How often a node adds up its load.
+/// How often a node adds up its load. In this file, that is a *round*.
 const ROUND: Duration = Duration::from_secs(1);
 
 /// A node transfers one group in so many rounds, so that the next choice sees what the last one has changed.
 const ROUNDS_PER_TRANSFER: u32 = 3;
 
-/// A group with less to do counts as one without load. As all loads, this is in [`super::load::Load::per_s`].
+/// A group with less load counts as idle. All loads are in the unit of [`super::load::Load::per_s`].
 const BUSY: f64 = 1.0;
 
 /// Smaller differences between two nodes do not matter.
-const SPARE: f64 = 10.0;
+const LOAD_MARGIN: f64 = 10.0;
 
-/// A group that a node may let another one lead.
+/// A group whose leadership this node may transfer.
 pub struct Candidate {
     pub group: GroupId,
     pub load: f64,
@@ -35,15 +35,16 @@ pub struct Balance {
     warm_at: Option<Duration>,
     next_round: Duration,
     rounds: u32,
-    /// What this node's leaders carry.
+    /// The load of the groups that this node leads.
     own: f64,
-    /// The same, as the peers know it; `None` if they do not know it yet.
+    /// The value of `own` that was last reported to the peers; `None` before the first report.
     reported: Option<u64>,
-    /// What the leaders on the peers carry. Peers that have not reported it are missing.
+    /// The load that each peer has reported. Peers without a report are missing.
     peers: BTreeMap<NodeId, f64>,
-    /// What this node has transferred to them since. It is forgotten with the next choice, because a transfer can fail.
+    /// The load that this node has transferred to each peer since its report. It is forgotten with the next choice,
+    /// because a transfer can fail.
     given: BTreeMap<NodeId, f64>,
-    /// How many times this node has let busier ones go first.
+    /// How many times this node has let busier nodes transfer first.
     waited: usize,
 }
 
@@ -58,8 +59,8 @@ impl Balance {
         now >= self.next_round
     }
 
-    /// Begins a round. `load_of` returns the load of a group, and whether this node leads it. Returns what to report
-    /// to the peers, if it has changed much. After its start, a node first measures for `warm_up`.
+    /// Begins a round. `load_of` returns the load of a group, and whether this node leads it. Returns this node's load
+    /// if it has changed enough to be reported to the peers. After its start, a node first measures for `warm_up`.
     pub fn measure(
         &mut self,
         now: Duration,
@@ -91,7 +92,7 @@ impl Balance {
         self.reported
     }
 
-    /// A peer has reported what its leaders carry.
+    /// A peer has reported the load of the groups that it leads.
     pub fn learn(&mut self, peer: NodeId, load: u64) {
         self.peers.insert(peer, load as f64);
         self.given.remove(&peer);
@@ -106,7 +107,7 @@ impl Balance {
         self.reported.is_some() && self.rounds % ROUNDS_PER_TRANSFER == 0
     }
 
-    /// What the leaders on a peer carry, if it has reported that.
+    /// A peer's reported load, plus what this node has transferred to it since; `None` without a report.
     fn load_of(&self, peer: NodeId) -> Option<f64> {
         Some(self.peers.get(&peer)? + self.given.get(&peer).unwrap_or(&0.0))
     }
@@ -117,8 +118,8 @@ impl Balance {
         self.busy.iter().copied().filter(move |_| has_choice)
     }
 
-    /// Returns the group to transfer in this round, and its next leader: the choice that brings the two nodes closest
-    /// together. There is none unless it clearly lowers the load of the busier one.
+    /// Returns the group to transfer in this round, and its next leader: the choice that best evens out the loads of
+    /// the two nodes. Returns `None` unless a transfer clearly lowers this node's load.
     pub fn choose(&mut self, me: NodeId, candidates: &[Candidate]) -> Option<(GroupId, NodeId)> {
         if !self.may_choose() {
             return None;
@@ -139,8 +140,8 @@ impl Balance {
             self.waited = 0;
             return None;
         };
-        // If all chose the same idle node at once, it would become the busiest. So the busiest node goes first. It may
-        // have no group that helps, so the others wait for a few rounds only.
+        // If all nodes chose the same idle node at once, it would become the busiest. So the busiest node goes first.
+        // It may have no group that helps, so the others wait for a few rounds only.
         let theirs = self.load_of(to).unwrap_or_default();
         let is_first = |(id, load): &(&NodeId, &f64)| **load > self.own || **load == self.own && **id < me;
         let before = self.peers.iter().filter(|it| outweighs(*it.1, theirs) && is_first(it)).count();
@@ -152,13 +153,13 @@ impl Balance {
         Some((group, to))
     }
 
-    /// Whether a group may go to the voter that is meant to lead it when only the number of groups counts. A busy group
-    /// stays if that voter would then carry more than this node.
+    /// Whether a group with this load may go to its preferred leader `to`, which is chosen without regard to load. A
+    /// busy group stays if `to` would then have clearly more load than this node.
     pub fn admits(&self, to: NodeId, load: f64) -> bool {
         let Some(theirs) = self.load_of(to).filter(|_| self.reported.is_some() && load >= BUSY) else { return true };
         let (theirs, own) = (theirs + load, self.own - load);
-        // Half of what `outweighs` demands. Otherwise a group could go to and fro.
-        theirs - own <= (theirs / 4.0 + SPARE) / 2.0
+        // Half of what `outweighs` demands. Otherwise a group could move back and forth.
+        theirs - own <= (theirs / 4.0 + LOAD_MARGIN) / 2.0
     }
 
     /// This node transfers a group.
@@ -170,7 +171,7 @@ impl Balance {
 
 /// Whether a node is so much busier than another one that it should transfer groups to it.
 fn outweighs(load: f64, other: f64) -> bool {
-    load - other > load / 4.0 + SPARE
+    load - other > load / 4.0 + LOAD_MARGIN
 }
 
 #[cfg(test)]

@@ -6,9 +6,9 @@ use crate::engine::group_table::Placement;
 use crate::engine::membership::{Change, Member, Membership, CHANGES_MAX};
 use crate::engine::{GroupId, NodeId};
 
-/// The next changes, in one step, with which a group gets the members of its cluster; none if it has them. `conf` has the
-/// cluster's voters and learners. They may be outdated on this node, so a member is removed only if it is known to leave
-/// the cluster.
+/// The next step of changes that give a group the members of its cluster; empty if it has them already. `conf` has the
+/// cluster's voters and learners. They may be outdated on this node, so a member is removed only if it is known to
+/// leave the cluster.
 pub(super) fn next_changes(
     group: GroupId,
     (members, votes): (&Membership, &ConfState),
@@ -36,7 +36,7 @@ pub(super) fn next_changes(
         return details;
     }
     let is_gone = |id: &NodeId| cluster.retired.contains(*id) || cluster.members.get(id).is_some_and(leaves);
-    // A leader that loses its vote transfers leadership to one that votes already.
+    // A leader that loses its vote needs a successor that is a voter already.
     let has_successor = votes.voters.iter().any(|id| conf.voters.contains(id) && !is_gone(id));
     let removed = members.members.keys().filter(|id| has_successor && is_gone(id)).map(|id| Change::Remove(*id));
     // A disconnected learner would delay all changes.
@@ -46,8 +46,8 @@ pub(super) fn next_changes(
     changed.chain(removed).take(CHANGES_MAX).collect()
 }
 
-/// The same for a group that is only on some members. A new host first learns, and gets its vote in the same step in which
-/// a former one loses its own.
+/// Like [`next_changes`], for a group that is only on some members, its *hosts*. A new host first becomes a learner. It
+/// is promoted in the same step in which a former host loses its vote.
 pub(super) fn next_moves(
     placement: &Placement,
     (members, votes): (&Membership, &ConfState),
@@ -67,7 +67,7 @@ pub(super) fn next_moves(
     if changes.is_empty() {
         let promoted = placement.hosts.iter().filter(|id| votes.learners.contains(id) && is_connected(**id));
         let promoted = promoted.collect::<Vec<_>>();
-        // A leader that leaves transfers leadership to one that votes already.
+        // A leader that leaves needs a successor that is a voter already.
         let has_successor = placement.hosts.iter().any(|id| votes.voters.contains(id));
         let is_complete =
             has_successor && placement.hosts.iter().all(|id| votes.voters.contains(id) || promoted.contains(&id));

@@ -34,7 +34,7 @@ impl GroupReplicas {
         self.replicas.get(&group).map(|it| &**it).filter(|it| !it.is_former)
     }
 
-    /// A replica counts as `new` from now on, and not as `old`.
+    /// Replaces a replica's part of the counts, `old`, by `new`.
     pub(super) fn replace_counted(&mut self, old: &GroupCounts, new: &GroupCounts) {
         let GroupCounts { known: _, copies, led, leaderless, failed } = &mut self.counts;
         for (count, old, new) in [
@@ -53,7 +53,7 @@ impl GroupReplica {
         matches!(self.application, Application::Closed)
     }
 
-    /// What the group takes on this node's disk.
+    /// The group's size on this node's disk, in bytes.
     fn bytes(&self) -> u64 {
         let volume = self.replica.engine.volume();
         self.load.log_bytes(&volume) + volume.snapshot_bytes
@@ -78,8 +78,7 @@ impl Node {
         GroupCounts { known: self.replica.engine.groups().iter().size_hint().0 as u64, ..self.groups.counts }
     }
 
-    /// The groups that `filter` admits, in the order of their ids, from the one after `after` on. Each is put together
-    /// when the iterator reaches it.
+    /// The groups that match `filter` and have ids above `after`, in the order of their ids. Each item is built lazily.
     pub fn groups_after<'a>(&'a self, after: GroupId, filter: &'a Filter) -> impl Iterator<Item = ListedGroup> + 'a {
         self.groups_of(filter).filter(move |(id, _)| *id > after).map(|(id, group)| self.listed(id, group))
     }

@@ -1,17 +1,17 @@
-//! What a replica has to do, and what its log takes. Both are noted when the replica is polled, so a group without work
+//! The load of a replica, and the size of its log. Both are updated when the replica is polled, so a group without work
 //! costs nothing.
 
 use std::collections::VecDeque;
 
 use crate::engine::Volume;
 
-/// The time over which the rate is an average, in seconds. What is older counts ever less.
+/// The time over which the rate is an average, in seconds. Older commands count exponentially less.
 const AVERAGE_S: f64 = 10.0;
 
 /// So many bytes of commands are as much work for a leader, which sends them to all followers, as one more command.
 const BYTES_PER_COMMAND: f64 = 1024.0;
 
-/// The most points of a log that are remembered.
+/// The most samples in [`Load::points`].
 const POINTS_MAX: usize = 16;
 
 /// The load of one replica.
@@ -25,8 +25,8 @@ pub struct Load {
     commands_per_s: f64,
     bytes_per_s: f64,
     noted_ns: u64,
-    /// Indexes, and the bytes of all commands that were applied until there, both ascending. The first one is at the
-    /// beginning of the log, or before it.
+    /// Samples of the log: an index, and the bytes of all commands applied up to it, both ascending. The first one is
+    /// at the beginning of the log, or before it.
     points: VecDeque<(u64, u64)>,
 }
 
@@ -67,7 +67,7 @@ impl Load {
         has_worked
     }
 
-    /// The part of the noted rates that still counts.
+    /// The factor by which the rates have decayed since `noted_ns`.
     fn rest(&self, now_ns: u64) -> f64 {
         let ago_s = now_ns.saturating_sub(self.noted_ns) as f64 / 1e9;
         (-ago_s / AVERAGE_S).exp()
@@ -78,13 +78,13 @@ impl Load {
         self.commands_per_s * self.rest(now_ns)
     }
 
-    /// What a leader of the group has to do per second: its commands, and more if they are long.
+    /// The group's load: commands per second, where every [`BYTES_PER_COMMAND`] bytes count as one more command.
     pub fn per_s(&self, now_ns: u64) -> f64 {
         (self.commands_per_s + self.bytes_per_s / BYTES_PER_COMMAND) * self.rest(now_ns)
     }
 
-    /// About how many bytes the commands in the log have. Between two points, all count as equally long. What was
-    /// applied before the node's start is not counted.
+    /// About how many bytes the commands in the log have. Between two samples, all commands count as equally long. What
+    /// was applied before the node's start is not counted.
     pub fn log_bytes(&self, volume: &Volume) -> u64 {
         let next = self.points.iter().position(|(index, _)| *index > volume.truncated).unwrap_or(self.points.len());
         let after = self.points.get(next).copied().unwrap_or((volume.applied, volume.bytes));

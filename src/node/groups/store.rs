@@ -11,7 +11,7 @@ use crate::node::{Replica, APPLY_BYTES};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupState, LogReader};
 
-/// What the replicas of groups are made of.
+/// The settings and the log from which the replicas of groups are created.
 pub struct GroupStore {
     /// The settings of the first group's engine.
     pub settings: engine::EngineSettings,
@@ -32,7 +32,8 @@ pub struct StoredGroup {
 }
 
 impl GroupStore {
-    /// Makes the replica of a group, from its log if there is one. Returns also what to write first.
+    /// Makes the replica of a group, from its log if there is one. For a new group, also returns the first write to its
+    /// log.
     pub(super) fn open(
         &mut self,
         id: GroupId,

@@ -114,8 +114,8 @@ impl Node {
         }
     }
 
-    /// Sends the peers the load of the leaders on this node. Returns a busy group that another voter should lead, and that
-    /// voter.
+    /// Sends the peers the load of the groups that this node leads. Returns a busy group that another voter should
+    /// lead, and that voter.
     fn tick_balance(&mut self, routes: &dyn Routes) -> Option<(GroupId, NodeId)> {
         let (me, now, now_ns) = (self.id, self.now.up, self.now.clock.boottime_ns);
         let warm_up = self.settings.load_warm_up;
@@ -175,14 +175,14 @@ impl Node {
         }
     }
 
-    /// Requests a change of the table by itself. If that fails, this node tries again.
+    /// Proposes a change of the table on this node's own initiative. If that fails, a later tick tries again.
     fn change_table(&mut self, action: &group_table::TableAction) {
         self.groups.changes_table = true;
         let (command, deadline_ns) = (Command::of(CommandKind::Group, &action.encode()), self.own_deadline_ns());
         self.replica.engine.handle_proposal(OF_TABLE, command, deadline_ns);
     }
 
-    /// Whether the call that has ended was such a change.
+    /// Notes that a call has ended. Returns whether it came from [`Self::change_table`].
     pub(in crate::node) fn table_changed(&mut self, token: Token) -> bool {
         self.groups.changes_table &= token != OF_TABLE;
         token == OF_TABLE
