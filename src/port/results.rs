@@ -1,8 +1,8 @@
 //! The results of clients' commands, which are kept until the client has received them (Raft thesis, section 6.3).
 //!
-//! The application of every node computes each result, and every node keeps it. So a client that has lost its host can
-//! get the result from another node. No more results are kept than the clients have pending calls. They are removed
-//! when the client's session ends.
+//! The application of every node computes each result, and every node keeps it. So a client that has lost its
+//! connection to one node can get the result from another. A result is removed when a later command shows that the
+//! client no longer waits for it, or when the client's session ends.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use prost::Message;
 use crate::engine::command::ClientHeader;
 use crate::engine::NodeId;
 
-/// The largest size of results in a snapshot. Results beyond it are missing on nodes that start from the snapshot.
+/// The largest total size of the results in a snapshot. Results beyond it are missing on nodes that start from the
+/// snapshot.
 const STORED_BYTES_MAX: usize = 64 << 20;
 
 /// The result of one command.
@@ -24,10 +25,10 @@ pub struct CommandOutcome {
     /// The command's number in the session.
     #[prost(uint64, tag = "2")]
     number: u64,
-    /// Its index in the log.
+    /// The command's index in the log.
     #[prost(uint64, tag = "3")]
     pub index: u64,
-    /// The result, as the application has encoded it; empty if it could not encode it.
+    /// The result, as the application has encoded it; empty if the encoding failed.
     #[prost(bytes = "vec", tag = "4")]
     pub outcome: Vec<u8>,
 }
@@ -81,7 +82,7 @@ impl Results {
 
     /// Replaces the results with those of a restored snapshot. `meta` is the engine's state in it.
     pub fn restore(&self, meta: &[u8]) {
-        // The engine has already checked its fields.
+        // The engine has already decoded and checked its own fields of `meta`.
         let stored = Stored::decode(meta).unwrap_or_default();
         let mut results = BTreeMap::<NodeId, BTreeMap<u64, CommandOutcome>>::new();
         for outcome in stored.outcomes {

@@ -12,7 +12,8 @@ use crate::transport::peer::traffic::PeerTraffic;
 pub struct Status {
     /// This node's id.
     pub id: NodeId,
-    /// `"leader"`, `"follower"`, `"candidate"`, `"pre-candidate"`, `"learner"` or `"forming"`.
+    /// `"leader"`, `"follower"`, `"candidate"`, `"pre-candidate"`, `"learner"` or `"forming"`. A client has the role
+    /// `"client"`.
     pub role: &'static str,
     /// Current term.
     pub term: u64,
@@ -54,23 +55,23 @@ pub struct Status {
     pub incarnation: u64,
     /// Whether this node votes.
     pub votes: bool,
-    /// The address at which the other nodes reach it.
+    /// The address at which the other nodes reach this node.
     pub address: String,
-    /// Why other nodes cannot connect to it, if it knows: one sentence.
+    /// Why other nodes cannot connect to this node, if known: one sentence.
     pub out_of_reach: Option<String>,
-    /// When the first of its certificates expires, in seconds since 1970; `None` without TLS.
+    /// When the first of this node's certificates expires, in seconds since 1970; `None` without TLS.
     pub certificates_expire_s: Option<u64>,
     /// What to do soon about the certificates: one sentence.
     pub certificates_trouble: Option<String>,
-    /// How its state differs from that of other nodes, if its application has found a difference.
+    /// How this node's state differs from that of other nodes, if its application has found a difference.
     pub difference: Option<String>,
     /// The metadata that its application has set.
     pub metadata: Metadata,
     /// The other members.
     pub peers: Vec<PeerStatus>,
-    /// The groups besides the first one; `None` for a client and for a group.
+    /// Counts of the groups besides the first one; `None` in the status of a client or of such a group.
     pub groups: Option<GroupCounts>,
-    /// Clients only: why there is no session on a node; `None` while there is one.
+    /// Clients only: why the client has no session on any node; `None` while it has one.
     pub obstacle: Option<String>,
     /// Metrics.
     pub measured: Measured,

@@ -17,7 +17,8 @@ use super::{Completion, Completions, Cursor, Fatal, Inbox, Port, Status, Wake};
 pub struct Spawned {
     /// The port to its driver.
     pub port: Port,
-    /// The driver's thread. It ends after [`Completion::Stopped`]. `None` if it runs on the thread of another one.
+    /// The driver's thread. It ends after [`Completion::Stopped`]. `None` for a client that runs on another driver's
+    /// thread.
     pub thread: Option<JoinHandle<()>>,
 }
 
@@ -37,11 +38,11 @@ impl Wake for WakeLoop {
 
 /// The parameters of [`spawn`].
 pub struct Start {
-    /// `"node"` or `"client"`, in errors.
+    /// `"node"` or `"client"`, for error messages.
     pub what: &'static str,
     /// The thread's name.
     pub name: String,
-    /// The receiver of its log events.
+    /// The receiver of the thread's log events.
     pub dispatch: tracing::Dispatch,
     /// The index up to which the application has applied the log.
     pub applied: u64,
@@ -51,9 +52,9 @@ pub struct Start {
     pub application: Box<dyn Wake>,
 }
 
-/// Runs the future that `run` returns on a new thread. The future is notified when its inbox is no longer empty. If it
-/// stops by itself, it returns the reason, which the application gets in [`Completion::Stopped`]. The application gets
-/// a reason after a panic, too.
+/// Runs the future that `run` returns on a new thread. That future is the driver, and is notified when its inbox is no
+/// longer empty. A driver that stops by itself returns the reason, which the application gets in
+/// [`Completion::Stopped`]. The application gets a reason after a panic, too.
 ///
 /// # Errors
 /// The operating system cannot start a thread.
@@ -80,7 +81,7 @@ where
 pub struct UnstartedClient(Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>);
 
 impl UnstartedClient {
-    /// Starts it on this thread, which must have a [`LocalSet`].
+    /// Starts the client on this thread, which must have a [`LocalSet`].
     pub fn start(self) {
         tokio::task::spawn_local(self.0());
     }
@@ -92,7 +93,7 @@ impl fmt::Debug for UnstartedClient {
     }
 }
 
-/// As [`spawn`], but on the thread of another driver, which must be sent the returned value.
+/// As [`spawn`], but on the thread of another driver. The caller must send the [`UnstartedClient`] to that driver.
 pub fn beside<F, R>(status: Status, application: Box<dyn Wake>, run: R) -> (Port, UnstartedClient)
 where
     F: Future<Output = Option<Fatal>> + 'static,

@@ -73,7 +73,7 @@ impl<T> TupleOf<T> {
         Ok(Self(PyTuple::new(py, items)?.unbind(), PhantomData))
     }
 
-    /// The same tuple.
+    /// Another reference to this tuple.
     pub fn clone_ref(&self, py: Python<'_>) -> Self {
         Self(self.0.clone_ref(py), PhantomData)
     }
@@ -125,7 +125,7 @@ impl<'py, T: FromPyObjectOwned<'py>> FromPyObject<'_, 'py> for Many<T> {
     }
 }
 
-/// Bytes of Python. They are copied only if Rust keeps them.
+/// A Python `bytes` value. An argument is copied only if Rust keeps it.
 #[derive(Default)]
 pub struct Bytes<'a>(pub Cow<'a, [u8]>);
 

@@ -47,7 +47,7 @@ pub struct LogRecord {
     pub target: String,
     /// The event's message.
     pub message: String,
-    /// Its other fields.
+    /// The event's other fields.
     pub fields: Vec<(Cow<'static, str>, Value)>,
     /// The Rust source file that logged it.
     pub file: Option<Cow<'static, str>>,
@@ -132,7 +132,7 @@ impl Loggers {
         Ok(Self { get_logger, known: Mutex::default() })
     }
 
-    /// The logger `aioraft.<target>`, or `aioraft` itself for that target.
+    /// The logger `aioraft.<target>`. The target `aioraft` stands for the logger `aioraft` itself.
     pub fn get<'py>(&self, py: Python<'py>, target: &str) -> PyResult<Bound<'py, PyAny>> {
         if let Some(logger) = self.known.lock().get(target) {
             return Ok(logger.bind(py).clone());

@@ -1,4 +1,4 @@
-//! What [`bridge`](crate::bridge) and [`raw`](crate::raw) both need to talk to Python.
+//! The Python helpers that [`bridge`](crate::bridge) and [`raw`](crate::raw) share.
 //!
 //! | module | what it is |
 //! |---|---|

@@ -57,7 +57,7 @@ fn of_storage(error: &StorageError) -> PyErr {
     }
 }
 
-/// The error of raft-rs for an exception of a storage, if there is one.
+/// Converts an exception of a Python storage to raft-rs' error. `None` if raft-rs has no such error.
 pub fn known_to_raft(py: Python<'_>, error: &PyErr) -> Option<StorageError> {
     if error.is_instance_of::<CompactedError>(py) {
         Some(StorageError::Compacted)

@@ -9,7 +9,7 @@ use super::errors::ConsumedError;
 /// The highest number of bytes of a field that `repr` shows.
 const BYTES_SHOWN: usize = 50;
 
-/// After this number of characters, `repr` shows no more items of a tuple.
+/// The length of a tuple's `repr`, in characters, after which it shows no more items.
 const ITEMS_SHOWN: usize = 200;
 
 /// The `repr` of a field. Long values are cut before they are converted.
@@ -79,7 +79,8 @@ pub fn unless_consumed<'py>(py: Python<'py>, fields: PyResult<Fields<'py>>) -> P
     }
 }
 
-/// Adds the methods to a class whose Rust type has `fields`, and whose constructor takes them by name.
+/// Adds `__eq__`, `__repr__` and pickling to a class. Its Rust type must have a method `fields`, and its constructor
+/// must take these fields by name.
 macro_rules! value {
     ($class:ident { $($method:item)* }) => {
         #[pymethods]
@@ -113,8 +114,9 @@ macro_rules! value {
 
 pub(super) use value;
 
-/// Adds attributes and methods that pass on those of raft-rs with the same names, to a class with the methods `read` and
-/// `write`: attributes that can be set, attributes that can be read, and methods without arguments or results.
+/// Adds attributes and methods that delegate to those of raft-rs with the same names. The class must have the methods
+/// `read` and `write`. The three blocks list writable attributes, read-only attributes, and methods without arguments
+/// or results.
 macro_rules! passes_on {
     (
         $class:ident {

@@ -62,7 +62,7 @@ pub struct RawNode {
     number: u64,
     /// The range of election timeouts in ticks. The end is not included.
     pub timeouts: (usize, usize),
-    /// Number of the last `Ready`, until it is passed to a method `advance...`.
+    /// The number of the outstanding `Ready`: Python has taken it, and has not passed it to an `advance` method yet.
     outstanding: Option<u64>,
     /// Why the node cannot be used any more.
     failure: Option<String>,
@@ -78,7 +78,7 @@ impl RawNode {
         }
     }
 
-    /// Calls raft-rs, also while a `Ready` is outstanding.
+    /// Calls raft-rs, even while a `Ready` is outstanding.
     pub fn write<T>(&mut self, write: impl FnOnce(&mut raft::RawNode<Store>) -> T) -> PyResult<T> {
         self.check()?;
         let outcome = catch_panic(|| write(&mut self.node));

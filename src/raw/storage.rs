@@ -17,18 +17,18 @@ use crate::python::hints::Many;
 pub struct Store {
     /// The Python object.
     pub object: Py<PyAny>,
-    /// The content of the object, if it is a `MemStorage`.
+    /// The object's content if it is a `MemStorage`, so that raft-rs can read it without calls into Python.
     memory: Option<Memory>,
-    /// Shared, for use while the node is being created.
+    /// The storage's exceptions. Shared, so that `RawNode::new` can read them even if raft-rs has dropped this adapter.
     pub raised: Arc<Mutex<Raised>>,
 }
 
 /// Exceptions of a storage in Python, which raft-rs cannot pass on.
 #[derive(Default)]
 pub struct Raised {
-    /// The first exception for which raft-rs has no error.
+    /// The first exception that matches no `StorageError` of raft-rs.
     pub unknown: Option<PyErr>,
-    /// The last exception for which raft-rs has an error. It may be the cause of a panic.
+    /// The last exception that matches a `StorageError`. It may be the cause of a panic.
     pub known: Option<PyErr>,
 }
 
@@ -39,7 +39,7 @@ impl Store {
         Self { object: object.clone().unbind(), memory, raised: Arc::default() }
     }
 
-    /// Takes the exceptions since the last call.
+    /// Takes the exceptions that the storage has raised since the last call.
     pub fn take_raised(&self) -> Raised {
         if self.memory.is_some() {
             return Raised::default();

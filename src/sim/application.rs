@@ -177,7 +177,7 @@ impl World {
             }
         }
         if let Some(client) = applied.command.client_header() {
-            // Whichever node proposed it, the client may ask this one for the result.
+            // The client may ask this node for the result, even if another node proposed the command.
             process.queues.results.keep(client, applied.index, word_of(answer));
             let answer =
                 applied.token.map(|token| port::ApplicationAnswer { token, index: applied.index, answer: None });
@@ -222,7 +222,7 @@ impl World {
         self.schedule(at, Happening::Captured(process.place, Box::new((head, state))));
     }
 
-    /// A snapshot's file is complete, or there was no room for it.
+    /// Writes a snapshot's file, or simulates a full disk, and reports the outcome to the node.
     pub(super) fn captured(&mut self, place: Place, captured: &(Head, Vec<u8>)) {
         let (head, state) = captured;
         let fails = self.goes_wrong(20);

@@ -130,7 +130,7 @@ fn report(plan: &Plan, violation: &Violation) {
     let edition = if plan.edition == EDITION { String::new() } else { format!(" EDITION={}", plan.edition) };
     println!("\nFAILED: seed {}, commit {}; again with: make sim SEED={}{edition}", plan.seed, commit(), plan.seed);
     println!("{violation}");
-    // This takes a while, so the violation is printed before.
+    // Shrinking takes a while, so the violation is printed first.
     let (shortest, outcome) = shrink(plan);
     println!("{} nodes, {} clients each, {:?}", shortest.nodes, shortest.clients, shortest.tuning);
     println!("faults ({} of {}):", shortest.faults.len(), plan.faults.len());
@@ -193,7 +193,8 @@ fn judge(files: &[String]) -> ExitCode {
     ExitCode::from(u8::from(!wrong.is_empty() || shows_nothing))
 }
 
-/// The checker that finds this bug, and the number of seeds that it takes. If `by` names a checker, no other one counts.
+/// Returns how many seeds it takes to find this bug, and the checker that finds it. If `by` names a checker, no other
+/// one counts.
 pub fn find_mutant(mutant: Mutant, by: Option<&str>, seeds: u64) -> Option<(u64, &'static str)> {
     mutants::set(Some(mutant));
     let found = (1..=seeds).find_map(|seed| {

@@ -18,7 +18,7 @@ const PER_MILLION: u64 = 1_000_000;
 pub struct Clock {
     boottime_base_ns: u64,
     wall_base_ns: u64,
-    /// Its speed: this many of its nanoseconds pass in [`PER_MILLION`] virtual ones.
+    /// The clocks' speed: this many of their nanoseconds pass in [`PER_MILLION`] virtual ones.
     rate: u64,
 }
 

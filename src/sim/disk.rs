@@ -1,9 +1,9 @@
 //! Simulated disks. After a power loss, a disk holds everything that was synced, and a random part of the rest.
 //!
 //! In most runs a disk holds write batches. After a crash the disk holds a batch completely or not at all, and never
-//! without those before it. The same code as on a real disk computes the log that results from the batches
-//! (`GroupState::apply`). In the other runs (feature `mutants`) a disk is a directory of files with the real log, and a
-//! power loss tears every write that was not synced (`storage::disk::power`).
+//! without those before it. `GroupState::apply` computes the log from the batches, as it does for a real disk. In the
+//! other runs (feature `mutants`) a disk is a directory of files with the real log, and a power loss tears every write
+//! that was not synced (`storage::disk::power`).
 
 use std::collections::BTreeMap;
 #[cfg(feature = "mutants")]
@@ -82,8 +82,8 @@ impl BatchDisk {
     }
 }
 
-/// Writes the log. [`BatchDisk::begin`] has already put each batch on the disk. Only the first batch, which is written
-/// when a node starts, is put there by this type.
+/// Writes the log. [`BatchDisk::begin`] has already put each batch on the disk. The exception is the first batch, which
+/// a node writes when it starts: this writer puts it there.
 struct Writer {
     disk: BatchDisk,
     memory: Box<dyn LogWriter>,
@@ -115,9 +115,9 @@ impl LogWriter for Writer {
 
 /// One machine's disk.
 pub enum Disk {
-    /// It holds batches.
+    /// A disk that holds write batches.
     Batches(BatchDisk),
-    /// It holds files.
+    /// A disk that holds the files of a real log.
     #[cfg(feature = "mutants")]
     Files(FileDisk),
 }
@@ -125,12 +125,12 @@ pub enum Disk {
 /// The earlier contents of a disk.
 #[derive(Default)]
 pub enum Copy {
-    /// Those of a disk of batches.
+    /// The batches of a [`BatchDisk`].
     Batches(Platter),
-    /// Those of a disk of files.
+    /// The files of a [`FileDisk`].
     #[cfg(feature = "mutants")]
     Files(Directory),
-    /// Those of an empty disk.
+    /// An empty disk.
     #[default]
     Empty,
 }
@@ -162,8 +162,8 @@ impl Disk {
         }
     }
 
-    /// The process ends. If it was writing a batch, that is `writing`. If the power fails, a part of what was not
-    /// synced is lost.
+    /// The process crashes. `writing` is the batch that it was writing, if any. If the power fails, a part of what was
+    /// not synced is lost.
     #[cfg_attr(not(feature = "mutants"), expect(unused_variables, reason = "only a log on files has more to write"))]
     pub fn crash(&mut self, writer: &mut dyn LogWriter, writing: Option<WriteBatch>, power_fails: bool, rng: &mut Rng) {
         match (self, power_fails) {
@@ -242,7 +242,7 @@ impl FileDisk {
     }
 }
 
-/// A directory that is deleted with this value.
+/// A directory that is deleted when this value is dropped.
 #[cfg(feature = "mutants")]
 pub struct Directory(PathBuf);
 
@@ -260,7 +260,7 @@ impl Default for Directory {
 #[cfg(feature = "mutants")]
 impl Drop for Directory {
     fn drop(&mut self) {
-        // If nothing was ever written, it does not exist.
+        // The directory does not exist if nothing was ever written.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }

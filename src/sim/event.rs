@@ -89,13 +89,13 @@ pub enum MachineEvent<'a> {
     /// A node that joined by name asks for the removal of this member. If the member `is_healthy`, it has not lost its
     /// disk, and the removal is wrong.
     Displaces { id: NodeId, is_healthy: bool },
-    /// The state of a node in a formed cluster has changed. It includes the members.
+    /// The term, role or indexes of a node in a formed cluster have changed. The event includes the node's members.
     Members(Standpoint<'a>),
     /// A node grants its vote to another one in this term.
     Voted { term: u64, from: NodeId, to: NodeId },
     /// A node confirms to another one that its disk holds the leader's log up to `index`.
     Acknowledged { term: u64, from: NodeId, to: NodeId, index: u64 },
-    /// The node has a replica of another group with this name.
+    /// The node has a replica of this group, which is not the first group.
     GroupAdded { group: GroupId, name: &'a str },
     /// A client asks for the removal of a group.
     GroupRemoval { group: GroupId },
@@ -121,13 +121,13 @@ pub enum MachineEvent<'a> {
     WasHeldUp,
     /// An application requests a lock.
     WantsLock { name: u64 },
-    /// It holds the lock with this fencing token, and may rely on it up to the time `until`.
+    /// The application holds the lock with this fencing token, and may rely on it up to the time `until`.
     HoldsLock { name: u64, token: u64, until: Time },
-    /// It no longer holds the lock or waits for it.
+    /// The application no longer holds the lock or waits for it.
     LeavesLock { name: u64 },
-    /// It did not get the lock at once.
+    /// The application did not get the lock at once.
     RefusedLock { name: u64 },
-    /// It has claimed the tick of a timer that was due at this time.
+    /// The application has claimed the tick of a timer that was due at this time.
     Ticked { name: u64, at_ns: u64, token: u64 },
 }
 
@@ -180,7 +180,7 @@ pub struct Standing {
     pub engine: u64,
     /// The application's applied index.
     pub application: u64,
-    /// How many sessions of clients without a replica it has.
+    /// How many client sessions the node has.
     pub sessions: usize,
 }
 
@@ -197,7 +197,7 @@ pub struct Ending {
     pub without_a_vote: Vec<NodeId>,
     /// The groups of each healthy machine: the applied index, and a hash of the state.
     pub groups: Vec<(MachineId, GroupStandings)>,
-    /// How many machines are to have each group.
+    /// How many replicas each group should have.
     pub replicas: usize,
     /// Groups whose members have lost their majority, although the cluster has not.
     pub lost: BTreeSet<GroupId>,

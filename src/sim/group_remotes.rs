@@ -1,4 +1,4 @@
-//! The client without a replica that uses a group besides the first one. Everything else about it is in `remotes`.
+//! How a client without a replica uses a group besides the first one. `remotes` has the rest of such a client.
 
 use super::clock::MS;
 use super::event::MachineEvent;
@@ -8,7 +8,7 @@ use super::world::World;
 use crate::engine::GroupId;
 
 impl World {
-    /// Returns the next host of this client, one of `hosts`. Without a group, it chooses one.
+    /// Chooses the machine among `hosts` to which this client connects next. A client without a group also gets one.
     pub(super) fn host_with_group(&mut self, remote: usize, hosts: &[MachineId]) -> Option<MachineId> {
         let known = self.callers.remotes.all[remote].group;
         let groups_of = |machine: &MachineId| {
@@ -19,7 +19,7 @@ impl World {
         let is_wanted = |(_, group): &(MachineId, GroupId)| known.is_none_or(|known| known == *group);
         let found = hosts.iter().flat_map(groups_of).filter(is_wanted).collect::<Vec<_>>();
         let rng = &mut self.callers.remotes.rng;
-        // The node answers that it has no copy, or that the group was removed.
+        // Any machine: its node may answer that it has no replica, or that the group was removed.
         if known.is_some() && (found.is_empty() || rng.u32(0..5) == 0) {
             return rng.choice(hosts).copied();
         }

@@ -24,10 +24,10 @@ const TABLE_CALLS: Token = 1 << 50;
 
 /// The pause between two calls on one machine, on average.
 pub const PAUSE: Time = 150 * MS;
-/// The same if groups are to be so busy that their leaders move.
+/// The average pause in runs whose groups are so busy that their leaders move.
 pub const BUSY_PAUSE: Time = 15 * MS;
 
-/// The length of a lull with few calls, and of the time between two.
+/// The length of a lull with few calls, and of the time between two lulls.
 const LULL: Time = 4 * SECOND;
 
 /// The application of one group in one process.
@@ -36,7 +36,7 @@ pub struct GroupApplication {
     /// The index and the number of each command that it has applied.
     applied: Vec<(u64, u64)>,
     pub unapplied_bytes: usize,
-    /// Whether the node holds further entries until the application has applied those that it has.
+    /// Whether the node holds back further entries until the application has applied those that it has received.
     pub has_withheld: bool,
     /// The results of clients' commands.
     pub results: Arc<Results>,
@@ -80,10 +80,11 @@ pub struct GroupClients {
     rng: Rng,
     /// The last number that was proposed, which is also the token of its call.
     last: u64,
-    /// The machines of pending calls to groups.
+    /// The machine of each pending proposal to a group.
     open: BTreeMap<Token, MachineId>,
-    /// The same of calls that create and remove groups, and how many there were.
+    /// The machine of each pending call that creates or removes a group.
     of_table: BTreeMap<Token, MachineId>,
+    /// How many calls to create or remove a group were made.
     table_calls: u64,
 }
 
@@ -118,7 +119,7 @@ impl World {
         if self.now > LAST_CALLS {
             return;
         }
-        // In between there are lulls, in which groups rest.
+        // Calls are rare during a lull, so that groups hibernate (rule G3).
         let is_lull = self.now / LULL % 2 == 1;
         let pause = self.plan.group_pause;
         let one_in = if pause < PAUSE { 10_000 } else { 100 };
@@ -181,13 +182,13 @@ impl World {
         }
     }
 
-    /// The application of the first group learns that another one was removed.
+    /// The application of the first group learns that a group was removed, or has no replica here.
     pub(super) fn leave_group(&mut self, process: &mut Process, group: GroupId) {
         process.groups.applications.remove(&group);
         process.groups.names.retain(|_, known| *known != group);
     }
 
-    /// Ends a call that was to create or remove a group. Returns whether the completion belongs to one.
+    /// Ends a call that creates or removes a group. Returns whether the completion belongs to such a call.
     pub(super) fn end_table_call(&mut self, completion: &Completion) -> bool {
         match completion {
             Completion::Ended(token, CallEnd::Answered { .. }) | Completion::Ended(token, CallEnd::Failed(_)) => {

@@ -21,7 +21,7 @@ use super::checkers::linearizable::{check, HistoryCall};
 use super::clock::Time;
 use super::objects::{kind, Key, ObjectAction, ObjectKind};
 
-/// The calls of each object, of one file or of several.
+/// The calls on each object, read from one or more files.
 #[derive(Debug, Default)]
 pub struct Histories {
     objects: BTreeMap<Key, Vec<HistoryCall>>,

@@ -264,15 +264,16 @@ impl World {
         self.machines[machine].storage.copies.insert(copied, image);
     }
 
-    /// The machine of a fault with two steps, the copy of a disk and its later use. Both must hit the same one.
+    /// The machine that `target` names, regardless of the current leader. A fault with two steps, such as the copy of a
+    /// disk and its later use, must hit the same machine in both.
     fn resolve_fixed(&self, target: Target) -> MachineId {
         match target {
             Target::Machine(machine) | Target::LeaderOr(machine) => machine,
         }
     }
 
-    /// Whether every other node remembers a later start of this machine's node than the next one from this copy, and so
-    /// refuses it. docs/reliability.md describes the other cases.
+    /// Whether every other node would refuse a start from a disk copy with this boot number, because it remembers a
+    /// later start of this machine's node. docs/reliability.md describes the other cases.
     fn is_known_to_be_old(&self, machine: MachineId, boot: u64) -> bool {
         let id = self.machines[machine].node;
         (0..self.plan.nodes).filter(|other| *other != machine && !self.machines[*other].is_written_off).all(|other| {
@@ -325,7 +326,7 @@ impl World {
 
     /// Sends a message in the name of `from`, with the receiver's own term.
     fn forge(&mut self, from: MachineId, to: MachineId, lie: Lie) {
-        // These messages are meant for a leader.
+        // The first three lies are meant for a leader.
         let to = match lie {
             Lie::UnknownEntries | Lie::StaleReject | Lie::OldCommand => self.resolve(Target::LeaderOr(to)),
             Lie::Gap | Lie::LostLog | Lie::Empty => to,
@@ -374,7 +375,8 @@ impl World {
             Lie::Empty | Lie::OldCommand => MessageType::MsgPropose,
         };
         message.set_msg_type(kind);
-        // Only a leader sends the other messages, and raft-rs panics if a leader receives them in its own term.
+        // Only a leader sends the messages of `Gap` and `LostLog`, and raft-rs panics if a leader receives them in its
+        // own term.
         let leads = status.leader == Some(process.id);
         if leads == matches!(lie, Lie::UnknownEntries | Lie::StaleReject | Lie::Empty) {
             process.network.occurred.push(arrived(sender, Packet::Raft(process.node.replica.group, Box::new(message))));

@@ -37,7 +37,7 @@ impl World {
         at.incarnation += 1;
         self.figures.starts += 1;
         let place = Place { machine, incarnation: at.incarnation };
-        // The list matters only until the cluster is formed. After that, the log contains the members.
+        // The list of members matters only until the cluster is formed. After that, the log contains the members.
         let wrong = at.launch.wrong_members.take();
         let is_wrong = wrong.is_some();
         match self.resume(place, wrong) {
@@ -271,11 +271,11 @@ impl World {
     /// applies.
     fn carry_out_last(&mut self, machine: MachineId, process: &mut Process) {
         process.fate.crash = None;
-        // Only a scheduled crash could stop it.
+        // Only a scheduled crash could interrupt `carry_out`.
         let _ = self.carry_out(machine, process);
         self.complete(process);
         if self.machines[machine].faults.blocked_until > self.now {
-            // If the event loop is blocked, it handles too late what the node has sent in time.
+            // A blocked event loop ends calls late, although the node has answered them in time.
             self.report(machine, &MachineEvent::WasHeldUp);
         }
         self.drain(machine, process);

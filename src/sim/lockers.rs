@@ -1,6 +1,6 @@
-//! Applications that use locks. Each waits for a lock, works under it for a while, and releases it. They renew their
-//! leases while their event loop runs, and rely on them for as long as `aioraft.coordination` does, on clocks that
-//! drift (rule L1).
+//! Applications that use locks. Each waits for a lock, works under it for a while, and releases it. An application
+//! renews its leases while its event loop runs. It relies on a lease for as long as `aioraft.coordination` does, by a
+//! clock that drifts (rule L1).
 
 use std::collections::BTreeMap;
 
@@ -14,15 +14,15 @@ use crate::engine::command::{Command, CommandKind};
 use crate::engine::{Failure, Token, Until};
 use crate::port::{ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request};
 
-/// The numbers of calls about locks. Clients' calls have lower ones, and calls for leadership transfers and membership
-/// changes have higher ones.
+/// The range of the tokens of calls about locks. Clients' calls have lower ones, and calls for leadership transfers and
+/// membership changes have higher ones.
 const FIRST: Token = 1 << 46;
 const END: Token = 1 << 47;
 
 /// How many locks the applications and the clients without a replica share.
 pub(super) const NAMES: u64 = 3;
 
-/// Each lock with this or a higher number is requested once, by an application that takes it at once or not at all.
+/// Each lock with this or a higher number is requested only once, so its request must be granted without a wait.
 pub(super) const UNUSED: u64 = 1000;
 
 /// The last locks are requested this long after the last fault, so that every application gets its lock before the run
@@ -32,8 +32,8 @@ const LAST_CLAIM: Time = 4 * SECOND;
 /// How many locks one application holds or waits for at the same time.
 const CLAIMS_MAX: usize = 2;
 
-/// For how many thousandths of its lease a node or a client relies on a lock. A tenth is left to end the work, and two clocks may
-/// drift apart by four thousandths.
+/// The part of its lease, in thousandths, for which a node or a client relies on a lock. A tenth is left to end the
+/// work, and two clocks may drift apart by four thousandths.
 const LEASE_PER_MILLE: u64 = 1000 - 100 - 4;
 
 /// The locks that one application holds or waits for.
@@ -55,7 +55,7 @@ impl ApplicationLocks {
 
 struct Claim {
     name: u64,
-    /// `None` while it waits.
+    /// `None` while the claim waits for the lock.
     held: Option<Held>,
 }
 
@@ -63,7 +63,7 @@ struct Claim {
 pub struct LockCalls {
     /// Their random generator.
     pub rng: fastrand::Rng,
-    /// How many numbers their calls and unused names have taken.
+    /// The last number given to a call or to the name of a new lock.
     pub count: u64,
 }
 

@@ -37,7 +37,7 @@ pub struct Machine {
     pub starts_at: Option<Time>,
     pub faults: MachineFaults,
     pub launch: Launch,
-    /// Whether a node is to run on it.
+    /// Whether a node should run on this machine.
     pub runs: bool,
     /// Whether its node will take no part again: the disk was wiped, rolled back, or is a clone.
     pub is_written_off: bool,
@@ -100,13 +100,13 @@ impl Machine {
         }
     }
 
-    /// The application's event loop stands still until then.
+    /// The time until which the application's event loop is paused or blocked.
     pub fn held_until(&self) -> Time {
         self.faults.paused_until.max(self.faults.blocked_until)
     }
 }
 
-/// Present faults of a machine.
+/// The current faults of a machine.
 #[derive(Default)]
 pub struct MachineFaults {
     /// Whether it is without power. Then it does not even refuse connections.
@@ -155,9 +155,9 @@ pub enum ToApplication {
 
 /// The persist thread.
 pub struct Persister {
-    /// It writes the log.
+    /// The log's writer.
     pub writer: Box<dyn LogWriter>,
-    /// Tasks of the present round, which it gets before the round's messages are sent.
+    /// Tasks of the current round. The persist thread gets them before the round's messages are sent.
     pub tasks: Vec<Task>,
     /// Tasks that have not been written.
     pub queue: Vec<Task>,
@@ -202,7 +202,7 @@ impl Application {
 
 /// A process: a node and its application, from their start to their end.
 pub struct Process {
-    /// Its machine, and which start it is.
+    /// The process's machine, and the number of this start on that machine.
     pub place: Place,
     pub id: NodeId,
     /// The node's name, if it joins by name.

@@ -82,9 +82,9 @@ impl World {
 
     /// Whether the nodes for which `is_there` is true are a quorum, according to every running node.
     ///
-    /// A removed node stops when any member reports the removal to it. If that member is lost for good before it has
-    /// informed the others, these still need the votes of the nodes that are gone. So there must be a quorum of the
-    /// members that each running node knows, in every group: groups follow the cluster's members a little later.
+    /// A removed node stops when any member reports the removal to it. If that member is lost for good before the
+    /// others know of the removal, they still need the stopped node's vote. So there must be a quorum of the members
+    /// that each running node knows, in every group: groups follow the cluster's members a little later.
     pub(super) fn keeps_quorum(&self, is_there: impl Fn(NodeId) -> bool) -> bool {
         let newest = self.newest_members();
         let is_removed = |id| newest.membership.retired.contains(id);
@@ -100,8 +100,8 @@ impl World {
             })
     }
 
-    /// Lets a machine take part again if its disk was lost before the cluster formed, and the cluster has formed with the
-    /// new one.
+    /// Lets a machine take part again if its disk was lost before the cluster formed, and the cluster has formed with
+    /// its new disk.
     pub(super) fn readmit(&mut self, machine: MachineId, process: &Process) {
         let at = &mut self.machines[machine];
         if at.is_written_off && !at.has_old_disk {

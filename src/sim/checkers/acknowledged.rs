@@ -12,7 +12,7 @@ use crate::sim::objects::decode;
 pub struct Acknowledged {
     /// Answered calls, by the index of their entries.
     answered: BTreeMap<u64, u64>,
-    /// What each machine has applied since it last reported its applied index: calls by index.
+    /// The calls, by index, that each machine has applied since it last reported its applied index.
     fresh: BTreeMap<MachineId, BTreeMap<u64, u64>>,
     cursors: BTreeMap<MachineId, u64>,
 }

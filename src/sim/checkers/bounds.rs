@@ -8,8 +8,8 @@ use crate::sim::clock::{Time, SECOND};
 use crate::sim::event::{Ending, MachineEvent};
 use crate::sim::network::MachineId;
 
-/// How many words a session may take beyond those for its sender's pending sequence numbers, because sizes are reported
-/// only from time to time.
+/// How many words a session's bitmap may have beyond those that its sender's pending sequence numbers need. The margin
+/// is there because sizes are reported only from time to time.
 const WORDS_SPARE: usize = 5;
 
 /// The smallest command that a client proposes, with its header.
@@ -29,10 +29,10 @@ pub struct Bounds {
     kept_entries: u64,
     /// Since when each machine's log has held more than it may.
     long_since: BTreeMap<MachineId, Time>,
-    /// How many entries each log held at the last check: a log that does not grow need not shrink.
+    /// How many applied entries each log held at the last check: a log that does not grow need not shrink.
     kept: BTreeMap<MachineId, u64>,
-    /// The most sequence numbers that each node has had in flight. They are kept over restarts, because a node that has
-    /// just started still has the session of its previous start.
+    /// The widest range of sequence numbers that each node has had in flight. It is kept over restarts, because a node
+    /// that has just started still has the session of its previous start.
     spans: BTreeMap<MachineId, usize>,
 }
 
@@ -60,7 +60,7 @@ impl Checker for Bounds {
         true
     }
 
-    /// At the end all clients are gone, whether they closed their sessions or not: none may be left.
+    /// At the end all clients are gone, whether they closed their sessions or not: no session may be left.
     fn end(&mut self, ending: &Ending) -> Verdict {
         for (machine, standing) in ending.healthy.iter().filter(|_| ending.recovers) {
             if let Some(sessions) = standing.map(|standing| standing.sessions).filter(|sessions| *sessions > 0) {

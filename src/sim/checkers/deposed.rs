@@ -12,7 +12,8 @@ pub struct Deposed {
 }
 
 impl Deposed {
-    /// Checks only worlds in which no other fault hits the leader (`Plan::keeps_leader`).
+    /// Checks only runs in which all faults that hit the leader end long before an election timeout
+    /// (`Plan::keeps_leader`).
     pub fn new(plan: &Plan) -> Self {
         Self { keeps_leader: plan.keeps_leader, leader: None }
     }

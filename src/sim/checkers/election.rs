@@ -11,7 +11,8 @@ pub struct Election(BTreeMap<u64, MachineId>);
 
 impl Checker for Election {
     fn recovered(&mut self, _: &Kept) -> Verdict {
-        // Lost machines may have led in terms that the recovered one does not know, so it may use these terms again.
+        // Lost machines may have led in terms that the recovered machine does not know, so the cluster may use these
+        // terms again.
         self.0.clear();
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! Groups besides the first one: each is created once, its replicas agree, and what was proposed to it is applied at most
-//! once, and there only.
+//! Groups besides the first one: each is created once, its replicas agree, and a proposal is applied at most once, and
+//! only in the group to which it was made.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,8 @@ use crate::sim::clock::SECOND;
 use crate::sim::event::{Ended, Ending, MachineEvent};
 use crate::sim::plan::HEALED;
 
-/// If so many late calls to a group have no answer, the group works no more. Some calls have short deadlines.
+/// A group counts as broken if it got at least this many calls after the cluster had time to recover, and answered
+/// none. Fewer calls prove nothing, because some have short deadlines.
 const SILENT: u64 = 6;
 
 #[derive(Default)]
@@ -18,15 +19,15 @@ pub struct GroupsChecker {
     names: BTreeMap<String, GroupId>,
     /// Groups that a client has removed, or may have.
     removed: BTreeSet<GroupId>,
-    /// The groups to which numbers were proposed, and how the calls have ended.
+    /// For each proposed number: its group, and how its call has ended.
     calls: BTreeMap<u64, (GroupId, Option<Ended>)>,
     /// The number at each index of a group.
     applied: BTreeMap<(GroupId, u64), u64>,
-    /// Where each number was applied.
+    /// The group and index at which each number was applied.
     places: BTreeMap<u64, (GroupId, u64)>,
     /// A hash of each group's state after an index.
     digests: BTreeMap<(GroupId, u64), u64>,
-    /// How many calls to each group began after the cluster had had time to recover, and how many of them were answered.
+    /// For each group: how many calls began, and how many were answered, after the cluster had time to recover.
     late: BTreeMap<GroupId, (u64, u64)>,
 }
 

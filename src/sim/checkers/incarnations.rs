@@ -18,7 +18,7 @@ pub struct Incarnations {
     removed: Retired,
     /// Machines whose nodes are members according to their own state.
     known: BTreeSet<MachineId>,
-    /// Calls made after the recovery on nodes that it had left behind.
+    /// Calls made after the recovery on nodes that the cluster was recovered without.
     vain: BTreeSet<u64>,
 }
 

@@ -20,7 +20,7 @@ use crate::sim::objects::{Answer, Key, Object, ObjectAction};
 /// Steps after which a search ends without a decision.
 const STEPS_MAX: usize = 300_000;
 
-/// How many of 1,000 histories may be undecided. With more of them, a run shows too little to pass.
+/// How many of 1,000 histories may be undecided. A run with more fails, because it proves too little.
 #[cfg(feature = "mutants")]
 pub const UNDECIDED_PER_MILLE_MAX: u64 = 20;
 
@@ -37,7 +37,7 @@ pub struct HistoryCall {
     pub called: Time,
     /// When it ended. `None` if it never did, or if it is not known whether it took effect.
     pub ended: Option<Time>,
-    /// What it was to do.
+    /// The action that it requested.
     pub action: ObjectAction,
     /// Its answer, if that is known.
     pub answer: Option<Answer>,
@@ -127,7 +127,8 @@ impl Search<'_> {
         }
     }
 
-    /// The next call that can take effect, at turn `from` or later, and the object's state after it.
+    /// The turn of the next call that can take effect, `from` or later, and the object's state after that call. A turn
+    /// is `round * calls.len() + call`.
     fn next(&mut self, taken: &Taken, object: &Object, from: usize) -> Option<(usize, Object)> {
         let is_taken = |call: usize| taken[call / 64] >> (call % 64) & 1 == 1;
         let mut earliest_end = Time::MAX;
@@ -159,7 +160,7 @@ impl Search<'_> {
             if call.answer.is_some_and(|expected| expected != answer) {
                 continue;
             }
-            // Only if its answer is known is it certain that a call changes nothing at any other position either.
+            // This round needs a known answer: without one, the call might change the object at another position.
             if round == READ_ONLY && (call.answer.is_none() || after != *object) {
                 continue;
             }

@@ -20,7 +20,7 @@ const LEFT_WITHIN: Time = 5 * SECOND;
 
 #[derive(Default)]
 pub struct MembersChecker {
-    /// What the entries in any log mean, by index and term, until they are known to be committed.
+    /// The effect of each entry in any log, by index and term. It is removed once that index is known to be committed.
     effects: BTreeMap<(u64, u64), EntryEffect>,
     model: Model,
     /// The index up to which the model contains the log.
@@ -33,7 +33,8 @@ pub struct MembersChecker {
     counts: BTreeSet<u64>,
     /// What became of the membership changes in the log, by index.
     became: BTreeMap<u64, (Vec<Change>, Became)>,
-    /// The index of the entry of each call that can take effect, if its number is in the entry (`mark_of`).
+    /// For each call whose change the model did not refuse: the index of its entry. Only calls whose number is in the
+    /// entry's metadata are known (`mark_of`).
     stands: BTreeMap<u64, u64>,
     /// Pending calls, with the changes that they ask for.
     calls: BTreeMap<u64, Vec<Change>>,
@@ -229,7 +230,7 @@ impl Checker for MembersChecker {
     }
 }
 
-/// The call that left its number in the metadata of these changes.
+/// The number of the call that made these changes, if their metadata has it.
 fn mark_of(changes: &[Change]) -> Option<u64> {
     changes.iter().find_map(|change| match change {
         Change::AddLearner { member, .. } => member.metadata.get("call")?.parse().ok(),

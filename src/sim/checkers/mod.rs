@@ -2,6 +2,19 @@
 //!
 //! Section numbers are those of the Raft paper (Ongaro, Ousterhout: In Search of an Understandable Consensus Algorithm,
 //! figure 3).
+//!
+//! | files | what they check |
+//! |---|---|
+//! | `election`, `append_only`, `matching`, `completeness`, `safety` | the five properties of figure 3 |
+//! | `followers`, `voters`, `deposed` | the leader's record of its followers, majorities, and needless elections |
+//! | `exactly_once`, `outcomes`, `acknowledged`, `awaits` | each call ends, takes effect at most once, and says so |
+//! | `linearizability`, `linearizable` | the history of each object, and the search that decides it |
+//! | `digests`, `commits`, `time` | equal state on all replicas, `commits()`, and replicated time |
+//! | `members`, `incarnations` | membership changes, and `aioraft recover` |
+//! | `locks`, `groups` | locks and timers, and the groups besides the first one |
+//! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
+//!
+//! `logs` checks nothing: it is the model of all logs that the checkers read.
 
 mod acknowledged;
 mod append_only;
@@ -71,7 +84,7 @@ struct Scene<'a> {
 
 /// A recovery: a cluster that lost its quorum for good continues from one machine.
 pub struct Recovered<'a> {
-    /// The machine.
+    /// The machine from which the cluster continues.
     pub machine: MachineId,
     /// The node on it.
     pub id: NodeId,
@@ -110,7 +123,7 @@ impl Kept<'_> {
     }
 }
 
-/// An error is the reason why a property is violated.
+/// The result of a check. An error says how the property is violated.
 type Verdict = Result<(), String>;
 
 /// How many histories were checked, and how many of these checks took too long.
@@ -129,7 +142,7 @@ trait Checker {
         Ok(())
     }
 
-    /// Whether it also checks nodes that a recovery has left behind.
+    /// Whether this checker also sees the events of outsiders: machines that the cluster was recovered without.
     fn looks_at_outsiders(&self) -> bool {
         false
     }
@@ -139,7 +152,8 @@ trait Checker {
         Ok(())
     }
 
-    /// How much it could not decide, if it checks histories. A run fails if that is too much.
+    /// How many histories this checker has checked and left undecided, if it checks any. A run fails if too many are
+    /// undecided.
     fn judged(&self) -> Option<Judged> {
         None
     }
@@ -148,10 +162,10 @@ trait Checker {
 /// All checkers.
 pub struct Checkers {
     logs: Logs,
-    /// Each with the name of its property, for reports.
+    /// Each checker with the name of its property, for reports.
     checkers: Vec<(&'static str, Box<dyn Checker>)>,
-    /// The hash of the log up to each index that any node has applied. They are kept here, because the node may have
-    /// compacted its log since.
+    /// The hash of the log up to each index that any node has applied. The hashes are kept here, because the node may
+    /// have compacted its log since.
     applied: BTreeMap<u64, u64>,
     /// Machines that a recovery has left behind.
     outsiders: BTreeSet<MachineId>,
@@ -217,11 +231,11 @@ impl Checkers {
         }
     }
 
-    /// The cluster was recovered from this machine, whose log began after `begin` and held `log`. Returns the index up
-    /// to which that log held what was committed, and how many later entries had been applied on any node.
+    /// Reports a recovery to the checkers. Returns the index up to which the recovered machine's log held what was
+    /// committed, and how many later entries had been applied on any node.
     ///
-    /// The checkers forget these entries, which a recovery does not promise to keep, and ignore the later events of the
-    /// nodes that it left behind. Everything else must be as it was.
+    /// The checkers forget these later entries, which a recovery does not promise to keep. Most of them ignore further
+    /// events of the machines that the cluster was recovered without. Everything else must be as it was.
     pub fn recover(&mut self, now: Time, recovered: &Recovered) -> (u64, u64) {
         let Recovered { machine, begin, log, .. } = *recovered;
         self.logs.see(machine, &MachineEvent::Started { begin, log, application: 0 });

@@ -11,8 +11,8 @@ use crate::sim::plan::HEALED;
 
 pub struct Recovery {
     nodes: usize,
-    /// How many calls on each machine were answered after the cluster had had time to recover. An answer without a
-    /// result counts, too: a node that was far behind learns from a snapshot that its command was applied.
+    /// How many calls on each machine were answered after the cluster had time to recover. An answer without a result
+    /// counts, too: a node that was far behind learns from a snapshot that its command was applied.
     answered: BTreeMap<MachineId, u64>,
 }
 

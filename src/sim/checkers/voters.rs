@@ -13,7 +13,7 @@ use crate::sim::event::{MachineEvent, Standpoint};
 use crate::sim::members::has_quorum;
 use crate::sim::network::MachineId;
 
-/// A learner that gets a vote must hold what was committed this many ticks and an election timeout ago.
+/// A learner that gets a vote may lag behind the commit index by at most an election timeout plus this many ticks.
 const TICKS_SPARE: u64 = 2;
 
 /// The last known state of a machine's node.
@@ -22,19 +22,19 @@ struct Known {
     cursors: Cursors,
     ticks: u64,
     conf: ConfState,
-    /// Its commit index at earlier ticks, while it leads in its term.
+    /// Pairs of a tick and the commit index at that tick, since the node became leader.
     committed: VecDeque<(u64, u64)>,
     /// The term in which it has just become leader: its votes have not been checked yet.
     won: Option<u64>,
-    /// The last term in which it became leader. It reports that again when it has caught up, perhaps with other
-    /// members: its votes are checked only once.
+    /// The last term in which the node became leader. A leader reports `Leads` again when it has caught up, perhaps
+    /// with other members, so its votes are checked only at the first report.
     leads_in: u64,
 }
 
 pub struct Voters {
     election_ticks: u64,
     known: BTreeMap<MachineId, Known>,
-    /// The voters for each candidate, by term and candidate.
+    /// The nodes that voted for each candidate, by term and candidate.
     votes: BTreeMap<(u64, NodeId), BTreeSet<NodeId>>,
     /// The highest index that followers have acknowledged as durable, by term, leader and follower.
     acknowledged: BTreeMap<(u64, NodeId, NodeId), u64>,
@@ -89,7 +89,7 @@ impl Voters {
         Ok(())
     }
 
-    /// A leader appends entries: learners that get a vote by them must not be behind.
+    /// Checks that the entries that a leader appends promote no learner that lags behind.
     fn append(&self, machine: MachineId, term: u64, entries: &[Entry]) -> Verdict {
         let Some(known) = self.known.get(&machine).filter(|it| it.cursors.leads && it.cursors.term == term) else {
             return Ok(());

@@ -13,9 +13,9 @@ use crate::engine::{NodeId, WINDOW};
 /// What an entry means for members and sessions.
 #[derive(Clone, Debug)]
 pub enum EntryEffect {
-    /// Nothing.
+    /// No effect on members or sessions.
     Nothing,
-    /// Any other command.
+    /// A command that is not a membership change.
     Command(Header),
     /// Membership changes, and the matching changes for raft-rs.
     Changes(Header, Option<Vec<Change>>, Vec<(NodeId, ConfChangeType)>),
@@ -54,7 +54,7 @@ impl EntryEffect {
 /// What became of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Became {
-    /// Nothing: it is no command, a repeated copy, or from a node that is not a member.
+    /// The entry was skipped: it is not a command, repeats one, or comes from a node that is not a member.
     Nothing,
     /// It took effect.
     Took,
@@ -130,7 +130,7 @@ impl ModelMembers {
         self.settle(index)
     }
 
-    /// Removes the members that no part of the configuration contains any more, for good.
+    /// Permanently removes the members that no part of the configuration contains any more, and returns their ids.
     fn settle(&mut self, index: u64) -> Vec<NodeId> {
         self.version = index;
         let parts = [&self.voters, &self.outgoing, &self.learners, &self.next];
@@ -261,7 +261,7 @@ impl Draft {
             }
             // Only a recovery writes this, and the model starts anew after it.
             Change::Recover(_) => return None,
-            // They are never made in the first group.
+            // These changes never occur in the first group.
             Change::Withdraw(_) | Change::Follow(_) => return None,
         }
         Some(())
@@ -307,7 +307,7 @@ impl Model {
         Self { state: ModelMembers::founded(membership), sessions: BTreeMap::new() }
     }
 
-    /// The model after a recovery: the other nodes are no members any more, and the one that remains begins a new
+    /// The model after a recovery: the other nodes are no longer members, and the one that remains begins a new
     /// session.
     pub fn recovered(state: ModelMembers) -> Self {
         Self { state, sessions: BTreeMap::new() }
