@@ -52,9 +52,9 @@ impl FromPyObject<'_, '_> for Change {
 ///
 /// The constructor raises `ConfigInvalidError`, exceptions of `storage`, and `PanickedError` if raft-rs cannot start
 /// from the stored state. All methods raise exceptions of `storage` unchanged, except the `StorageError`s that raft-rs
-/// handles, and `PanickedError` if raft-rs finds an invalid state. If that happens while the node changes, the node has
-/// stopped, and each further call raises `PanickedError`: create another node with the same storage, as after a crash. A
-/// node is not for use by several threads at the same time.
+/// handles, and `PanickedError` if raft-rs finds an invalid state. If a method that changes the node raises one of
+/// these, the node has stopped, and each further call raises `PanickedError`: create another node with the same
+/// storage, as after a crash. A node is not for use by several threads at the same time.
 #[pyclass(module = "aioraft.raw")]
 pub struct RawNode {
     node: raft::RawNode<Store>,
@@ -220,9 +220,8 @@ impl RawNode {
     }
 
     /// Apply a committed membership change, before you pass its `Ready` to `advance`. Returns the new members, which
-    /// you must store. Raises `ConfChangeError` if the change is not allowed: then it has no effect on any node. Raises
-    /// it also if this node does not know the members before the change, because it was started without members and has
-    /// received no snapshot.
+    /// you must store. Raises `ConfChangeError` if the change is not allowed: then it has no effect on any node. Also
+    /// raises it if this node knows no members yet, because it was started without any and has received no snapshot.
     #[pyo3(signature = (change: "ConfChange | ConfChangeV2"))]
     fn apply_conf_change(&mut self, change: Change) -> PyResult<ConfState> {
         // The node would otherwise become the only member, and commit alone.
@@ -239,7 +238,7 @@ impl RawNode {
         state.map(in_order).map_err(errors::of)
     }
 
-    /// Process a message from another node. Raises `StepLocalMessageError` for types that are never sent,
+    /// Process a message from another node. Raises `StepLocalMessageError` for types that nodes never send each other,
     /// `StepPeerNotFoundError` for an answer from a node that is not a member, and `ProposalDroppedError`.
     fn step(&mut self, message: &Bound<'_, Message>) -> PyResult<()> {
         self.try_change(|node| node.step(message.get().0.clone()))

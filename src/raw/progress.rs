@@ -191,7 +191,7 @@ fields! {
         Ok(())
     }
 
-    /// Wait until a snapshot of this index has arrived.
+    /// Change to the snapshot state: send no entries until the snapshot of this index has arrived.
     #[pyo3(signature = (index: "int"))]
     fn become_snapshot(&mut self, index: u64) {
         self.0.become_snapshot(index);
@@ -312,7 +312,8 @@ impl ProgressTracker {
     }
 
     /// Apply a change that a `Changer` has computed for this tracker. New members are sent the entries from `next_idx`
-    /// on. Raises `ConfChangeError` if the members have changed since.
+    /// on. If the members have changed since, the change is computed again for the current ones: raises
+    /// `ConfChangeError` if it is no longer allowed.
     #[pyo3(signature = (change: "ConfigChange", next_idx: "int"))]
     fn apply_conf(&mut self, change: &Bound<'_, ConfigChange>, next_idx: u64) -> PyResult<()> {
         change.get().apply(&mut self.0, next_idx)

@@ -314,7 +314,8 @@ impl MemStorage {
         self.0.wl().trigger_log_unavailable(unavailable);
     }
 
-    /// Return the context of the last call that has failed in this way, for `RawNode.on_entries_fetched`.
+    /// Return the context of the last call of `entries` that `trigger_log_unavailable` made fail, for
+    /// `RawNode.on_entries_fetched`.
     fn take_entries_context(&self) -> Option<EntriesContext> {
         self.0.wl().take_get_entries_context().map(|context| EntriesContext(Mutex::new(Some(context))))
     }

@@ -65,8 +65,8 @@ passes_on! {
         priority, set_priority(value): i64,
     }
     read {
-        /// `Config.election_tick`: after so many ticks a leader checks that it has a majority. For as long, a node that has
-        /// received a message of its leader refuses votes.
+        /// `Config.election_tick`: the interval in ticks at which a leader checks that it has a majority. With
+        /// `check_quorum`, a follower refuses votes for this long after a message from its leader.
         election_timeout: usize,
         /// The current election timeout in ticks. It is random, so that two nodes rarely start an election at the same
         /// time.
