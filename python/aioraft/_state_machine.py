@@ -1,10 +1,10 @@
 """An application's replicated state: its base class `StateMachine`, and `StateComparison`, which detects that the
 nodes' copies of it differ.
 
-Replicas that apply the same log reach the same state, unless `apply`, or a command of an object, depends on something
-else, or differs between nodes. Raft cannot detect that. So every node computes digests of its state after the same
-entries, and sends them to the others through the log. These entries are the first ones after fixed points of replicated
-time, which is the time that the log's entries carry.
+Replicas that apply the same log reach the same state, unless `apply` or a command of an object is not deterministic, or
+its code differs between nodes. Raft cannot detect that. So all nodes compute digests of their state at the same entry:
+the first one in each period of replicated time, which is the time that the log's entries carry. Each node sends its
+digests to the others through the log, as a *report*.
 """
 
 from __future__ import annotations
@@ -145,8 +145,8 @@ class StateMachine(abc.ABC, Generic[R]):
         """Override to let the nodes compare their states, and log an error if they differ.
 
         Return something small that is equal for equal states, such as a checksum that `apply` keeps up to date. All
-        nodes call this after the same entry, every 20 seconds at most. They compare what `apply` returned for that
-        entry in any case.
+        nodes call this at the same entry, at most once in 20 seconds. Nodes without replicated objects also compare
+        what `apply` returned for that entry, even without this method.
         """
         return None
 
@@ -316,7 +316,7 @@ class StateComparison:
             core.set_difference(node, difference)
 
     def compare(self, entry: Entry, digests: Callable[[], Digests]) -> None:
-        """Compute the digests after this entry, which has reached `due_ns`, and report them.
+        """Compute the digests at this entry, which has reached `due_ns`, and report them.
 
         Called inside `apply`. It raises nothing, because the result of an entry must not depend on the comparison.
         """
@@ -335,7 +335,7 @@ class StateComparison:
         self.due_ns = 0
 
     def _take(self, index: int, digests: Digests) -> None:
-        """Keep the digests of the state after an entry, and report them to the other nodes."""
+        """Keep the digests of the state at an entry, and report them to the other nodes."""
         self._taken[index] = digests
         if len(self._taken) > _KEPT:
             self._taken.popitem(last=False)
@@ -430,9 +430,9 @@ def _form(value: Any, left: list[int]) -> str | None:
     return f"{kind.__name__}({', '.join(sorted(texts) if kind is dict else texts)})"
 
 
-# How a node without replicated objects encodes its reports. They are notes in MessagePack, as nodes with replicated
-# objects send them, but made without msgspec, which may not be installed. They also say that the node knows no commands
-# of objects.
+# How a node without replicated objects encodes a report: as a note, the MessagePack entry in which a node lists the
+# commands of its objects (see `objects._caller`). Here that list is empty. The note is built without msgspec, which may
+# not be installed.
 
 _BEGINNING: Final = b"\x85\xa4node\xcf"
 _MIDDLE: Final = b"\xa5knows\x80\xa3new\x80\xa4asks\xc2\xa5state\xc6"
@@ -465,7 +465,7 @@ class ObjectsMissing(BaseException):
 class ComparedMachine:
     """Stands between the core and a state machine, and compares the state with that of the other nodes.
 
-    The state machine sees only the entries of `Node.propose`. Every 20 seconds one of them is followed by a comparison.
+    The state machine sees only the entries of `Node.propose`. A comparison follows one of them every 20 seconds.
     """
 
     def __init__(self, machine: StateMachine[Any]) -> None:

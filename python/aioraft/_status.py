@@ -32,8 +32,8 @@ Role: TypeAlias = Literal[
     "leader", "follower", "candidate", "pre-candidate", "learner", "forming", "client", "closed", "stopped"
 ]
 """The role of a node in its cluster. It is "forming" until all founding members have been connected once. A "learner"
-does not vote. The role "client" means that the figures are those of the node that a client uses. After the end the role
-is "closed", or "stopped" if the node stopped by itself, and there is no leader and no connection."""
+does not vote. The role "client" means that the figures are those of the node that a client uses. A node that has ended
+is "closed", or "stopped" if it stopped by itself. Its status then shows no leader and no connection."""
 
 PeerState: TypeAlias = Literal["probe", "replicate", "snapshot"]
 """How a leader sends its log to a follower. "probe": it looks for the last entry that both have. "replicate": it sends
@@ -49,7 +49,7 @@ class PeerStatus:
     address: str
     """Its address for other nodes."""
     votes: bool
-    """Whether it votes, or else is a learner."""
+    """Whether it is a voter; otherwise it is a learner."""
     metadata: dict[str, str]
     """Its metadata, set by the node itself or by the call that added it."""
     connected: bool
@@ -75,7 +75,7 @@ class GroupCounts:
     leaderless: int
     """Groups of which this node has a copy, and knows no leader."""
     failed: int
-    """Groups whose state has failed on this node. It applies no more commands to them until it starts again."""
+    """Groups whose state has failed on this node. The node applies no more commands to them until it restarts."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,7 +107,7 @@ class Status:
     timestamp_ns: int
     """Replicated time of the last applied entry."""
     identity: str
-    """The random identity of its data directory, 32 hexadecimal digits."""
+    """The random identity of this node's data directory, 32 hexadecimal digits."""
     address: str
     """Its address for the other nodes."""
     votes: bool
@@ -164,12 +164,12 @@ class Status:
 
     @property
     def failures_tolerated(self) -> int:
-        """How many connected voters may fail before the cluster can commit nothing; 0 if that is so already."""
+        """How many more voters may fail while the connected ones are still a majority; 0 also without a majority."""
         return failures_tolerated(self.voters, self.voters_connected)
 
 
 def failures_tolerated(voters: int, connected: int) -> int:
-    """Return how many of the connected voters may fail before the others are no majority."""
+    """Return how many of the connected voters may fail while the rest of them are still a majority."""
     return max(0, connected - voters // 2 - 1)
 
 
@@ -203,10 +203,10 @@ GroupOrder: TypeAlias = Literal["name", "size", "rate"]
 ORDERS: Final[tuple[GroupOrder, ...]] = ("name", "size", "rate")
 
 CopyRow: TypeAlias = tuple[int | None, int, int, float, bool]
-"""A node's copy of a group, from the core."""
+"""A node's copy of a group, from the core: `leader`, `log_bytes`, `snapshot_bytes`, `commands_per_s`, `has_failed`."""
 
 GroupRow: TypeAlias = tuple[int, str, str, list[int], CopyRow | None]
-"""A group, from the core."""
+"""A group, from the core: its id, kind, name and members, and the node's copy if it has one."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -222,7 +222,7 @@ class GroupInfo:
     members: tuple[int, ...]
     """The ids of the nodes that have a copy."""
     node: int | None
-    """The id of the node whose copy this is about."""
+    """The id of the node whose copy the following fields describe."""
     leader: int | None
     """The id of the node that leads the group; None also if there is no leader."""
     log_bytes: int | None
@@ -238,7 +238,7 @@ class GroupInfo:
 
     @property
     def size_bytes(self) -> int | None:
-        """What it takes on that node's disk: log and snapshot."""
+        """Bytes of the group on that node's disk: log and snapshot."""
         return None if self.log_bytes is None or self.snapshot_bytes is None else self.log_bytes + self.snapshot_bytes
 
 

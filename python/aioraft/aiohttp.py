@@ -70,7 +70,7 @@ def setup(
     linger: float = 0.0,
     answers_errors: bool = True,
 ) -> web.AppKey[C]:
-    """Start `node` when `app` starts, and close it when `app` is cleaned up; return the key with which `app` has it.
+    """Start `node` when `app` starts, and close it when `app` is cleaned up; return the node's key in `app`.
 
     `node` may be a client as well. The application accepts requests once the node listens. There may be no leader yet:
     the calls in a handler then wait for one, until their own deadlines. If an application has several nodes, each needs
@@ -121,6 +121,7 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
     | `/healthz`, `/readyz` | the process runs; a leader is known and this node has caught up (else 503, and why) |
     | `/status`, `/events` | the fields of `Status`; these and more every second, as server-sent events |
     | `/locks` | who holds which lock; `?search=` finds them by a part of their name, kind or note |
+    | `/groups` | the groups that this node knows; takes `?kind=`, `?search=` and `?order=` |
     | `/metrics` | for Prometheus; needs the extra `aioraft[prometheus]` |
     | `/leader`, `/members`, `/snapshot` | POST, with `token` as bearer token; without one they are off |
 
@@ -227,8 +228,8 @@ def on_leader(
     has ended or hangs: it may have carried out the request. Without a leader, or without its address, the answer is
     503, with Retry-After.
 
-    Calls on the node work everywhere without this: it is for what the leader does faster, or keeps in memory. Two nodes
-    may briefly take themselves for the leader: use `propose` or a lock for what must not be done twice.
+    Calls such as `propose` work on every node without this decorator. Use it for what the leader does faster, or keeps
+    in memory. Two nodes may briefly both act as the leader: use `propose` or a lock for what must not be done twice.
     """
     if handler is None:
         return functools.partial(_on_leader, proxy=proxy, key=key)
@@ -266,7 +267,7 @@ def _why_no_url(node: Calls[Any], status: Status) -> str:
     given = next((peer.metadata.get("http") for peer in status.peers if peer.id == status.leader), None)
     if given:
         return f"node {status.leader} leads, and its HTTP address {shown(given)} is no URL like http://10.0.0.1:8080"
-    # A node that has just started publishes it within moments.
+    # This may be temporary: a node publishes its metadata shortly after its start.
     return f"node {status.leader} leads, and has given no HTTP address: its Node(metadata=) needs an 'http'"
 
 
@@ -367,9 +368,9 @@ _HOP_BY_HOP: Final = frozenset(
 )
 _CONNECT_TIMEOUT_S: Final = 2.0
 _SILENCE_S: Final = 5.0
-"""How long the forwarder waits for data from a leader that is gone. A frozen process may be gone while its machine
-keeps the connection open."""
-_LOOK_S: Final = 0.5
+"""How long the forwarder waits for data from a former leader that this node is no longer connected to. If that process
+is frozen, its machine keeps the HTTP connection open."""
+_CHECK_INTERVAL_S: Final = 0.5
 
 _log: Final = logging.getLogger("aioraft.web")
 
@@ -400,7 +401,7 @@ class _Forwarder:
                 skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
             )
         headers = _end_to_end(request.headers)
-        if _is_unpacked(request):
+        if _is_decompressed(request):
             # The body is forwarded without compression, as a handler here would read it.
             headers.popall("Content-Encoding", None)
             headers.popall("Content-Length", None)
@@ -453,7 +454,7 @@ async def _until_gone(is_there: Callable[[], bool]) -> AsyncGenerator[Callable[[
 
     async def watch(limit: asyncio.Timeout) -> None:
         while is_there() or loop.time() - answered_at < _SILENCE_S:  # noqa: ASYNC110 - neither has an event
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_CHECK_INTERVAL_S)
         limit.reschedule(loop.time())
 
     async with asyncio.timeout(None) as limit:
@@ -464,7 +465,7 @@ async def _until_gone(is_there: Callable[[], bool]) -> AsyncGenerator[Callable[[
             watching.cancel()
 
 
-def _is_unpacked(request: web.Request) -> bool:
+def _is_decompressed(request: web.Request) -> bool:
     """Whether the web server has decompressed the body, as aiohttp does by default."""
     settings = getattr(getattr(request.protocol, "_manager", None), "_kwargs", {})
     is_known = getattr(request._message, "compression", None) is not None

@@ -9,9 +9,9 @@ requests.
 to it.
 
 `refusal` is the answer if a handler does not catch an error of aioraft. Its status says what became of the call that
-failed. After 503 it has changed nothing, and a later attempt may succeed. After 504 it may have changed something, or
-may still do so. The text goes to the web application's clients, so it contains no node and no address. These are in the
-error itself, which is logged.
+failed. 503 means that the call has changed nothing, and a later attempt may succeed. 504 means that it may have changed
+something, or may still do so. The text goes to the web application's clients, so it names no node and no address. Only
+the error itself, which is logged, names them.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class Admin:
         return answer
 
     def end(self) -> None:
-        """End the streams of events, since the web server closes."""
+        """End the streams of events. Called when the web server closes."""
         Recorder.of(self._node).end()
 
     async def _read(self, request: Request) -> Answer:
@@ -284,21 +284,23 @@ def _encoded(text: str) -> bytes:
 
 # Locks, groups and metrics
 
-_LOOKED_AT: Final = 10_000
-"""How many locks a search goes through at most, which takes the event loop some milliseconds."""
+_SEARCHED_MAX: Final = 10_000
+"""The most locks that one search reads. That many block the event loop for some milliseconds."""
 _SHOWN: Final = 100
 
 
 async def answer_locks(node: Calls[Any], search: str) -> Answer:
     """Return the holders with `search` in the name, the kind or the note, and how many there are."""
     try:
-        held = await node.locks(limit=_LOOKED_AT)
+        held = await node.locks(limit=_SEARCHED_MAX)
     except RaftError as error:
         return in_json(503, {"error": str(error)})
     wanted = search.casefold()
     found = [it for it in held if wanted in f"{it.kind} {it.name} {it.who} {it.note}".casefold()]
     shown_locks = with_texts(dataclasses.asdict(it) for it in found[:_SHOWN])
-    return in_json(200, {"locks": shown_locks, "found": len(found), "held": len(held), "more": len(held) == _LOOKED_AT})
+    return in_json(
+        200, {"locks": shown_locks, "found": len(found), "held": len(held), "more": len(held) == _SEARCHED_MAX}
+    )
 
 
 async def answer_groups(node: Calls[Any], query: Mapping[str, str]) -> Answer:
@@ -400,9 +402,9 @@ def _read(name: str) -> bytes:
 # Which pages may read the answers
 #
 # The dashboard of one node also reads from the other nodes, so that it continues when its own node is gone. A browser
-# permits this only if the other nodes agree (CORS). They agree to the addresses that the members have as "http" and
-# "admin" in their metadata, and to those that the application names. No other page, which an engineer's browser may
-# have open too, can read anything.
+# permits this only if the other nodes agree (CORS). They allow the origins that the members have as "http" and
+# "admin" in their metadata, and those that the application passes as `origins`. Other pages in the same browser can
+# read nothing.
 
 _ORIGIN: Final = re.compile(r"https?://[a-z0-9._-]+(:\d+)?|https?://\[[0-9a-f:.]+\](:\d+)?")
 _IPV6: Final = re.compile(r"^\[(.*)\]")
@@ -460,7 +462,7 @@ def sendable(what: str, token: str) -> str:
 
 
 _STEADY: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""The clock that nothing sets, and that continues while the machine sleeps: Linux and macOS have it by these names."""
+"""A clock that is never set, and continues while the machine sleeps: BOOTTIME on Linux, MONOTONIC on macOS."""
 _INTERVAL_S: Final = 1.0
 _SAMPLES: Final = 900
 _LEADERSHIPS: Final = 50
@@ -484,11 +486,11 @@ class Recorder:
         """Whether the web server still accepts connections. Otherwise it waits for the streams of events to end."""
         self._is_over = False
         self._following: asyncio.Task[None] | None = None
-        # Their times are those of the steady clock, so that they stay in order if the machine's time is set.
+        # Both kinds of records are timed by `_STEADY`, so that they stay in order if the machine's time is set.
         self._samples: collections.deque[dict[str, Any]] = collections.deque(maxlen=_SAMPLES)
         self._leaderships: collections.deque[dict[str, Any]] = collections.deque(maxlen=_LEADERSHIPS)
         self._steady_since_s = 0.0
-        """The machine's time at 0 of the steady clock."""
+        """The Unix time at which the steady clock was 0."""
         self._latency = Histogram()
         self._state: dict[str, Any] = {}
         self._newest = b""
@@ -560,7 +562,7 @@ class Recorder:
         self._samples.append(sample)
 
     def _dated(self, records: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-        """Convert times to the machine's time."""
+        """Return the records with their times converted from the steady clock to Unix time."""
         return [{**record, "at": self._steady_since_s + record["at"]} for record in records]
 
     async def _look(self, node: Calls[Any]) -> None:
@@ -615,10 +617,10 @@ def report(node: Calls[Any]) -> dict[str, Any]:
         peers = tuple(dataclasses.replace(peer, connected=False) for peer in status.peers)
         status = dataclasses.replace(status, leader=None, peers=peers)
     troubles = troubles_of(status)
-    # The most urgent one.
+    # Only the most urgent trouble is reported.
     trouble = (
         (obstacle and f"no node serves this client: {obstacle}")
-        or _why_useless(status)
+        or _why_unavailable(status)
         or (status.difference and f"the copies of the state differ: {status.difference}")
         or (troubles and f"node {status.id} is not connected to {troubles}")
         or status.out_of_reach
@@ -647,7 +649,7 @@ async def holders(node: Calls[Any]) -> list[dict[str, Any]]:
 async def why_not_ready(node: Calls[Any]) -> str | None:
     """Return why a node should get no requests; None if a leader has confirmed that the node has caught up."""
     try:
-        known = _why_useless(node.status())
+        known = _why_unavailable(node.status())
         if known is None:
             await node.ready(timeout=_READY_TIMEOUT_S)
         return known
@@ -657,7 +659,7 @@ async def why_not_ready(node: Calls[Any]) -> str | None:
         return str(error)
 
 
-def _why_useless(status: Status) -> str | None:
+def _why_unavailable(status: Status) -> str | None:
     if status.role in ("closed", "stopped"):
         return f"node {status.id} is {status.role}"
     if status.leader is None:
@@ -670,7 +672,7 @@ def _why_late(status: Status) -> str:
     behind = status.commit - status.python_applied
     if behind > 0:
         return f"node {status.id} has not caught up: {behind} committed entries wait to be applied"
-    return _why_useless(status) or (
+    return _why_unavailable(status) or (
         f"node {status.id} got no answer from the leader, node {status.leader}, within {_READY_TIMEOUT_S:g} s"
     )
 
@@ -695,7 +697,7 @@ class Request:
     path: str
     """The rest of the path after `mount`."""
     headers: Mapping[str, str]
-    """Their names are in lower case."""
+    """The headers, by their names in lower case."""
     body: AsyncIterator[bytes]
     """The parts of the body, as they arrive."""
     query: Mapping[str, str] = dataclasses.field(default_factory=dict[str, str])
@@ -713,7 +715,7 @@ class Answer:
 def in_text(status: int, text: str, **headers: str) -> Answer:
     """Answer with a sentence. `headers`: an underscore stands for a hyphen."""
     named = {name.replace("_", "-"): value for name, value in headers.items()}
-    body = f"{text}\n".encode(errors="backslashreplace")  # JSON may have half a character, which errors then quote
+    body = f"{text}\n".encode(errors="backslashreplace")  # an error may quote a lone surrogate from JSON
     return Answer(status, body, {"Content-Type": "text/plain; charset=utf-8", **named})
 
 

@@ -59,9 +59,7 @@ async def hand_over(node: Calls[Any], *, linger: float = 0.0) -> None:
 
 
 def _could_hand_over(node: Node[Any]) -> bool:
-    """Whether the node leads, and another voter is connected. If a whole service ends, its last node need not log a
-    warning.
-    """
+    """Whether the node leads, and another voter is connected that could take over."""
     try:
         status = node.status()
     except RaftError:  # it is not started
@@ -73,7 +71,7 @@ def _could_hand_over(node: Node[Any]) -> bool:
 async def running(node: Calls[Any]) -> AsyncGenerator[None]:
     """Run `node` during the body. End the process with status 1 if the node's disk fails or is full.
 
-    This process cannot open the data directory again. Its supervisor starts another one, which can.
+    After such a failure only a new process, which a supervisor starts, can open the data directory again.
     """
     async with contextlib.AsyncExitStack() as stack:
         await _enter(node, stack)
@@ -112,7 +110,7 @@ async def _exit_if_disk_fails(node: Calls[Any]) -> None:
     except FatalError as error:
         if error.needs_new_process:
             _log.critical("this process ends, so that its supervisor starts another one for its node")
-            # Not in this task, which would keep the exception.
+            # From a callback, because this task would keep SystemExit as its result.
             asyncio.get_running_loop().call_soon(_exit)
     except RaftError:  # it was closed before it ran
         pass
@@ -136,7 +134,7 @@ class Leaving:
         self._nodes.append((node, linger))
 
     def take(self, number: int) -> None:
-        """Handle a signal. A second one ends the waiting."""
+        """Handle a signal. A second signal cancels `hand_over`, so that the server ends at once."""
         if self._handing_over is None:
             every = (hand_over(node, linger=linger) for node, linger in self._nodes)
             self._handing_over = asyncio.gather(*every)

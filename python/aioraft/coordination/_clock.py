@@ -14,7 +14,7 @@ from typing import Final
 
 __all__ = ["steady", "steady_ns"]
 
-# Shorter sleeps are ignored. Two readings of clocks that are further apart than this cannot be compared.
+# Shorter sleeps of the machine are ignored. A measurement of the time asleep is repeated if it took longer than this.
 _NOTICED_NS: Final = 1_000_000
 
 _slept_ns = 0

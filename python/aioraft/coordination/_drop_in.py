@@ -19,7 +19,7 @@ __all__ = ["DistributedLock", "LeaderElection", "LeaderTask", "LeadershipChecker
 
 _log: Final = logging.getLogger("aioraft.locks")
 _PAUSE_S: Final = 1.0
-"""How long a `LeaderElection` waits after it was refused."""
+"""How long a `LeaderElection` waits after an error before it enters the election again."""
 
 
 class LockLostTimeoutError(LockLostError, TimeoutError):
@@ -152,7 +152,7 @@ class LeaderElection:
                 async with self._election:
                     await asyncio.get_running_loop().create_future()
             except (NodeClosedError, FatalError):
-                return  # all other calls of the node report that
+                return  # the node has ended, which all its other calls report
             except LockLostError:
                 pass
             except RaftError as error:

@@ -1,16 +1,17 @@
 """Who holds which lock: `Claims`, the locks that this node holds or waits for, and how long it may rely on them;
 `LockHolder`, a row of the cluster's table.
 
-The table of locks is replicated state. A *claim* in it is a node's lock, or its place in line. It expires when
-replicated time has advanced by its time to live (`ttl`) since the last `acquire` or `renew` of its node, as stamped by
-the leader.
+The table of locks is replicated state. A *claim* in it is a lock that a node holds or waits for. The leader stamps each
+`acquire` and `renew` with replicated time. A claim expires when its time to live (`ttl`) has passed since the last such
+command of its node.
 
 The node does not know this timestamp. It measures on its own clock, from *before* it sent the last applied command. It
-subtracts a margin for clock drift, and the last part of the lease, in which the body under the lock can end. So, while
-its event loop runs, it treats a lock as lost before another node can get it (rule L1 in docs/internals.md).
+subtracts a margin for clock drift, and time in which the *body*, the code inside the lock's `async with`, can end. The
+rest is the *lease*. So, while its event loop runs, the node treats a lock as lost before another node can get it (rule
+L1 in docs/internals.md).
 
 If a virtual machine is suspended or moved, its clock may stop, too. Once the node has caught up with the log, the table
-shows the loss. So locks that are held for longer are also watched there.
+shows the loss. So the node also watches the table for each lock that it still holds after a renewal.
 
 A process may hold tens of thousands of locks. Only work that concerns all of them iterates over all, in `Slices`.
 """
@@ -76,7 +77,8 @@ _DELAY_KEPT: Final = 0.983
 # The share of `ttl` that must be left when a body begins, or the lock could be lost before the next renewal. Each
 # renewal for which a claim waits halves this share, so that a body does begin even if all renewals are slow.
 _LEFT_AT_FIRST: Final = 0.35
-# A renewal that was sent longer ago may be lost with its connection: a claim that needs one soon sends another.
+# A claim that needs a renewal shares a pending one that is at most this old. An older one may have been lost with its
+# connection.
 _SHARED_FOR_S: Final = 0.01
 
 # How many holders of a lock an error names, and how long it may take to ask for them.
@@ -153,7 +155,7 @@ class Leases:
 
 
 class Claim:
-    """A node's place in line for a lock. Once it has a token, it is the lock itself."""
+    """A node's request for a lock. It waits in line until it gets a token, and then holds the lock."""
 
     def __init__(self, claims: Claims, what: str, number: int, ttl: float, note: str) -> None:
         """`what` names the lock in messages, and `note` its holder; `ttl` is in seconds."""
@@ -272,7 +274,7 @@ class Claims:
         self._check_at = math.inf  # when the next check is due
         self._delay_s = 0.0
         """By how much timers of this event loop are late. On a busy machine it can be several seconds."""
-        self._late_s = 0.0  # the same, at the last check only
+        self._late_s = 0.0  # by how much the last check was late
         self._watch_node()
 
     async def acquire(
@@ -298,7 +300,7 @@ class Claims:
                 raise LockTimeoutError(
                     f"{what} was not acquired: the cluster has not answered within {self._answer_timeout:g} s"
                 ) from error
-            if claim.releasing is not None:  # until then, it could get the lock, which would seem to be held
+            if claim.releasing is not None:  # until its release, this claim could be named as the holder
                 await asyncio.wait([claim.releasing], timeout=_HOLDERS_TIMEOUT_S)
             reason = await self._reason(name)
             raise LockTimeoutError(f"{what} was not acquired in {timeout:g} s{reason}") from error
@@ -401,7 +403,7 @@ class Claims:
                     await self._empty.wait()
 
     def keep(self) -> None:
-        """Let locks under which work goes on expire. Otherwise they are free as soon as a client has closed."""
+        """Let locks whose bodies still run expire. Otherwise they would be free as soon as a client has closed."""
         if self._claims and self._core.stopped is None:
             self.table.keep_session()
 
@@ -416,7 +418,7 @@ class Claims:
         return ahead_ns
 
     def stall(self, ttl: float) -> str:
-        """Return that this event loop did not run, if that explains the loss of a lock with this `ttl` just now."""
+        """Return the end of a message if a blocked event loop has just lost a lock with this `ttl`, else ""."""
         still_s = max(self._late_s, _clock.steady() - self._check_at)
         if still_s < ttl / 2:
             return ""
@@ -507,7 +509,7 @@ class Claims:
         self._lose(self._leases.run_out())
         shortest_ttl = self._leases.shortest_ttl
         if len(self._claims) > self._held:
-            # Renewals keep the places of waiting claims, even after their lease has expired on this node.
+            # Renewals keep waiting claims in line, even after their lease has expired on this node.
             shortest_ttl = min(shortest_ttl or math.inf, self._checked_ttl)
         if shortest_ttl is None:
             self._check_at = math.inf
@@ -564,9 +566,7 @@ class Claims:
         await waiter
 
     def _extend(self, sent_at: float) -> None:
-        """Extend the leases: a command sent at `sent_at` is applied, and has renewed every claim that
-        was in the table.
-        """
+        """Extend the leases: a command sent at `sent_at` is applied, and has renewed every claim in the table."""
         self._lose(self._leases.extend(sent_at))
 
     def _lose(self, over: Iterable[Lease]) -> None:

@@ -120,25 +120,26 @@ Missed: TypeAlias = Literal["skip", "run"]
 # can be set.
 _LOOK_INTERVAL_S: Final = 5.0
 
-# How long the cluster remembers the last tick of a timer for which no node waits any more, besides an interval. If it
-# forgot the tick earlier, the next one could come too early.
+# When no node waits for a timer any more, the cluster remembers its last tick for this long, plus one interval. If the
+# cluster forgot the tick earlier, the next one could come too early.
 _KEEP_S: Final = 60.0
-# The same for `cron`, and for `missed="run"`, where missed ticks run later. Here two intervals are added.
+# Replaces `_KEEP_S` for `cron`, and for `missed="run"`, where missed ticks run later. Here two intervals are added.
 _KEEP_LONG_S: Final = 30 * 86_400.0
 
 
 # If the last tick is ahead of the date by no more than this, the timer waits for the date to reach it: clocks differ a
 # little, and are set back a little.
-_WAITED_OUT: Final = 60 * _SECOND
+_AHEAD_MAX: Final = 60 * _SECOND
 
 
 class _Record:
     """The last tick that was claimed under one name. In the cluster's table it only grows (rule L2 in
     docs/internals.md).
 
-    If the date is set back, the timer continues in a new record until the date has reached that tick again. Ticks that
-    have run already must not run again. So each tick of the new record says for how many seconds before that last tick
-    all ticks have run. This number is in its nanoseconds, since `cron` needs no fractions of a second.
+    If the date is set back, the timer continues in a new record until the date has reached that last tick again. Ticks
+    that have run already must not run again. So each tick of the new record carries a number, `worked_s`: all ticks in
+    that many seconds before the former record's last tick have run. The number is stored as the fraction of a second
+    in the tick's time, which `cron` does not need.
     """
 
     def __init__(self, claim: Claim) -> None:
@@ -208,9 +209,9 @@ class Tick:
 class Timer(AsyncIterator[Tick]):
     """Iterates over the ticks that this node claims. Made by `Node.every` and `Node.cron`, on every node alike.
 
-    The holder of the lock behind the timer gets all ticks, as long as it asks for the next one. The others wait, and
-    one of them takes over when it has left. Ends when the node is closed; raises `FatalError` when it has stopped by
-    itself. For one task at a time.
+    The holder of the lock behind the timer gets all ticks, as long as it asks for the next one. The other nodes wait,
+    and one of them takes over when the holder leaves its loop. The iteration ends when the node is closed, and raises
+    `FatalError` when the node has stopped by itself. Only one task at a time may iterate.
     """
 
     def __init__(self, claims: Claims, name: str, schedule: Schedule, *, missed: Missed, ttl: float) -> None:
@@ -228,7 +229,7 @@ class Timer(AsyncIterator[Tick]):
         self._body: Body | None = None
         self._idle: asyncio.TimerHandle | None = None
         self._now = (0, 0)  # replicated time, and this machine's clock at that moment
-        # Set by `_note`: the first tick, and the date when that clock was 0.
+        # Set by `_note`: the tick since which this node has run all ticks, and the date when `steady_ns` was 0.
         self._worked: tuple[int, int] | None = None
 
     @property
@@ -298,7 +299,7 @@ class Timer(AsyncIterator[Tick]):
         if self._makes_up and token and not is_done:
             return Tick(self, claim, record.last, token, self._scheduled(record.last))
         if not record.last and not self._schedule.ticks_at_once:
-            # If this node fails, the next one knows by this from when on ticks were missed.
+            # Record when the timer began. If this node fails, the next holder then knows which ticks were missed.
             await self._ask(record, self._time() // _SECOND * _SECOND + worked_s, is_done=True)
         return None
 
@@ -320,15 +321,15 @@ class Timer(AsyncIterator[Tick]):
         raise self._gone()
 
     def _due(self) -> tuple[_Record, int]:
-        """Return the next tick, after the record in which it is claimed."""
+        """Return the record in which to claim the next tick, and that tick."""
         for before, record in reversed(list(itertools.pairwise(self._records))):
             worked_s = record.last % _SECOND
-            due = self._behind(record.last)
+            due = self._tick_after(record.last)
             if due < self._scheduled(before.last) - worked_s * _SECOND:
                 return record, due + worked_s
-        return self._records[0], self._behind(self._records[0].last)
+        return self._records[0], self._tick_after(self._records[0].last)
 
-    def _behind(self, last: int) -> int:
+    def _tick_after(self, last: int) -> int:
         if not last:
             return self._time()
         return self._schedule.after(last) if self._makes_up else self._schedule.newest(last, self._time())
@@ -367,7 +368,7 @@ class Timer(AsyncIterator[Tick]):
             return None
         while any(record.follows != before.last for before, record in itertools.pairwise(self._records)):
             self._claims.drop(self._records.pop().claim)  # the date has reached the last tick of the former record
-        while self._records[-1].last > self._time() + _WAITED_OUT:
+        while self._records[-1].last > self._time() + _AHEAD_MAX:
             before = self._records[-1].last
             worked_s = 0 if self._worked is None else (before - self._worked[0]) // _SECOND
             self._worked = None
@@ -382,7 +383,7 @@ class Timer(AsyncIterator[Tick]):
     def _note(self, due: int) -> None:
         """Record the tick since which this node has run every tick, without a jump of the date."""
         epoch = self._time() - steady_ns()
-        first = due if self._worked is None or epoch > self._worked[1] + _WAITED_OUT else self._worked[0]
+        first = due if self._worked is None or epoch > self._worked[1] + _AHEAD_MAX else self._worked[0]
         self._worked = (first, epoch)
 
     def _gone(self) -> LockLostError:
@@ -427,8 +428,8 @@ class Timer(AsyncIterator[Tick]):
             self._let_go()
 
     def _rest(self, seconds: float | None) -> None:
-        """Release the lock after `seconds` without a call for the next tick: the program has left its loop. None: do
-        not.
+        """Release the lock if the next tick is not requested within `seconds`, because then the program has left its
+        loop. None cancels such a release.
         """
         if self._idle is not None:
             self._idle.cancel()
@@ -464,8 +465,8 @@ def _call(method: weakref.WeakMethod[Callable[[], None]]) -> None:
 def _keep_ns(schedule: Schedule, *, makes_up: bool) -> int:
     """Return how long the cluster remembers the last tick of a timer for which no node waits any more.
 
-    A forgotten `every` ticks at once when a node waits for it again. So does a remembered one, an interval after its
-    last tick. So the cluster may forget it then, unless missed ticks must run later.
+    One interval after its last tick, an `every` timer ticks at once when a node waits for it again, whether or not the
+    cluster remembers that tick. So the cluster may forget the tick then, unless missed ticks must run later.
     """
     due = schedule.after(time.time_ns())
     interval = schedule.after(due) - due

@@ -86,7 +86,7 @@ Versions: TypeAlias = dict[str, dict[str, dict[int, int]]]
 class KnownCommands:
     """The commands that each node knows, and the initial fields of objects, from the notes in the log.
 
-    Snapshots contain it, because a node that is down cannot repeat its note.
+    Snapshots contain all of this, because a node that is down cannot repeat its note.
     """
 
     def __init__(self, own: Versions, initial_fields: InitialFields) -> None:
@@ -264,7 +264,7 @@ class Caller:
             raise
 
     def _obstacle(self, version: int, lacking: list[int]) -> str:
-        """Return why some voter is not known to have a command. A problem of the whole cluster takes precedence."""
+        """Return why the voters in `lacking` hold up a command. A problem of the whole cluster takes precedence."""
         status = self._node.status()
         if status.leader is None:
             return f"there was no leader: {why_no_leader(status)}"
@@ -305,9 +305,9 @@ class Caller:
     def _voters(self) -> list[int]:
         """Return the voters that must know a command before it is sent.
 
-        Groups are created at any time, also while a node is down. Their commands do not wait for a node that is away
-        and has written no note into the group's log. If it returns with an older build that does not know a command,
-        its copy of the group stops, until the node runs the newer build.
+        Groups are created at any time, also while a node is down. So a group's commands do not wait for a node that is
+        not connected and has written no note into the group's log. If that node returns with an older build that does
+        not know a command, its copy of the group stops, until the node runs the newer build.
         """
         voters, away = [number for number, member in self._node.members().items() if member.votes], self._node._away()
         return [number for number in voters if number not in away or number in self._known_commands.nodes]

@@ -1,5 +1,5 @@
 """`Objects`: the state machine that a node's replicated objects form together, with its snapshots (`State`) and
-digests. `Answers` answers clients about them.
+digests. `Answers` handles the read-only requests of clients about the objects, which `_remote` calls *questions*.
 
 A client has no copy of the objects, and may run another build of the application. So its node checks a command before
 the client proposes it: an entry that some node could not apply would stop that node.
@@ -163,15 +163,15 @@ class Objects(StateMachine[Any]):
         self.open_caller: Caller | None = None
         self.unfinished: set[asyncio.Task[None]] = set()
         self.is_frozen = False
-        """Whether the state must not change: the node runs, and neither applies an entry nor restores a snapshot."""
+        """Whether changes of the state are refused: the node runs, but applies no entry and restores no snapshot."""
         self.remote: Remote | None = None
         self._core: Core | None = None
         self._is_applying = False
         self._alarm: float | None = None
         self._too_long: set[str] = set()  # fields that are too long to be compared
         self._due = 0.0
-        """When `wake` is to be called, or the state to be compared, in replicated time. The first entry from then on
-        does it."""
+        """The replicated time of the next call of `wake` or the next comparison of the state, whichever is earlier. It
+        happens before the first entry with this time or a later one."""
         for name, target in self.targets.items():
             target._home, target._name = self, name
             object.__setattr__(target, "_checked", target._schema().checked)  # which the type parameters determine
@@ -252,7 +252,7 @@ class Objects(StateMachine[Any]):
         return self._state.take(self.entry)
 
     def restore(self, data: Any) -> None:
-        """Replace their state by that in a snapshot."""
+        """Replace the state of all objects, and of the state machine beside them, by that in a snapshot."""
         self.is_frozen = False
         try:
             entry, saved = self._state.restore(data, is_new=self.entry.index == 0)
@@ -372,8 +372,8 @@ def _check_beside(machine: StateMachine[Any]) -> None:
 
 
 _BEGINNING: Final = b"aioraft.objects 1\n"
-"""The beginning of snapshots with objects. Others are older than the objects, and contain only the state machine's
-state."""
+"""The beginning of snapshots with objects. A snapshot without it was taken before the application had objects, and
+contains only the state machine's state."""
 
 
 class State:
@@ -416,7 +416,7 @@ class State:
         """Replace the state of everything. Return the entry after which the snapshot was taken, and the arguments for
         `load`.
 
-        The entry is None if the snapshot is older than the objects. `is_new` says that no entry was applied yet.
+        The entry is None if the snapshot is from a node without objects. `is_new` says that no entry was applied yet.
         """
         machine: Iterator[bytes] | None
         fields: dict[str, Fields] = {name: {} for name in self._targets}
@@ -516,7 +516,7 @@ def _machine(taken: Any) -> Iterator[bytes]:
         yield _as_bytes(chunk)
 
 
-# Longer fields are not compared: a field is encoded as a whole for it, and no entry can be applied meanwhile.
+# Longer fields are not compared: a digest encodes the whole field, and no entry can be applied meanwhile.
 _FIELD_BYTES_MAX: Final = 1 << 16
 
 
@@ -615,7 +615,7 @@ class InitialFields:
 
     def receive(self, said: Mapping[str, Fields]) -> None:
         """Add the fields that no earlier note had. No command has used them yet: a command waits for the notes of
-        the voters, and those that know it have its fields.
+        the voters, and a note that lists a command also has the fields that it uses.
         """
         for name, fields in said.items():
             before = self.said.setdefault(name, {})

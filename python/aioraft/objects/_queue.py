@@ -1,4 +1,4 @@
-"""`Queue`: each item goes to one consumer, and to another one if that fails."""
+"""`Queue`: each item goes to one consumer, and to another one if that consumer fails."""
 
 from __future__ import annotations
 
@@ -57,10 +57,10 @@ class Queue(Replicated, Generic[T]):
     _maxsize: int
     _attempts_max: int
     _is_counting: bool = False
-    """Whether attempts are counted. Version 2 of `take` begins with it, since by then every node runs a build that
-    does."""
+    """Whether attempts are counted. Version 2 of `take` sets this, because by then every voter runs a build that counts
+    them."""
     _ready: Local[list[tuple[int, int]]]
-    """A heap of the items that can be taken. Each is its negative priority and its number."""
+    """A heap of the items that can be taken, each as (-priority, number)."""
     _deadlines: Local[Deadlines[int]]
     _consumers: Local[Waiters]
     _producers: Local[Waiters]
@@ -158,8 +158,8 @@ class Queue(Replicated, Generic[T]):
 
     @command(version=2)
     def give_back(self, lease: int, delay: float = 0.0, *, counts: bool = True) -> bool:
-        """Put the item back into its old place, available after `delay` seconds; return whether the lease was still
-        valid.
+        """Put the item back at its former position in the queue, available after `delay` seconds; return whether the
+        lease was still valid.
 
         It counts as an attempt unless `counts` is False.
         """
@@ -206,7 +206,7 @@ class Queue(Replicated, Generic[T]):
 
     @command
     def set_limits(self, *, maxsize: int | None = None, attempts: int | None = None) -> None:
-        """Change `maxsize` or `attempts`, which the arguments of `Queue` only set at first."""
+        """Change `maxsize` or `attempts`. The arguments of `Queue` set only their initial values."""
         if maxsize is not None:
             self._maxsize = maxsize
             self._producers.wake()

@@ -24,8 +24,8 @@ _PART: Final = 1000
 class _Order:
     """The keys of a table in order, for reading them page by page without going over all of them.
 
-    The first page divides the keys into parts, each of which has a range of keys. Each page sorts only the parts that
-    it reads. Until then a part may contain deleted and repeated keys.
+    Reading the first page divides the keys into parts, each with a range of keys. Reading a page sorts only the parts
+    that it needs. Until it is sorted, a part may contain deleted and repeated keys.
     """
 
     def __init__(self, items: Table[str, Any]) -> None:
@@ -431,8 +431,8 @@ K = TypeVar("K")
 
 
 class Map(Replicated, Generic[K, V]):
-    """A dictionary whose keys can be numbers, tuples, dates, UUIDs or anything hashable: `seats = Map[tuple[int, str],
-    str]()`.
+    """A dictionary whose keys can be numbers, tuples, dates, UUIDs or anything hashable:
+    `seats = Map[tuple[int, str], str]()`.
 
     Declare both types. Keys are equal if the codec encodes them alike, so 1 and 1.0 are different. For strings there is
     `Dict`, which also has `ttl` and `watch`.

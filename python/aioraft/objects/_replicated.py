@@ -189,7 +189,7 @@ class Replicated:
     `msgspec.Struct`. `Table` is for large dictionaries, `Local` for attributes that are not replicated. `wake_at` sets
     a timer, `Waiters` let tasks wait for a condition without polling, and `save` and `load` convert state that the
     codec cannot write. An instance belongs to one node. Arguments of `__init__` take effect only on the first node that
-    has the object: then the values are in the log.
+    has the object: that node writes the initial values into the log, and all other nodes use them.
     """
 
     __slots__ = ("__dict__", "__orig_class__", "__weakref__", "_alarm", "_checked", "_home", "_name")
@@ -247,8 +247,8 @@ class Replicated:
         return self.entry.timestamp
 
     def wake_at(self, at: float | None) -> None:
-        """Have `wake` called when replicated time (see `now`) has reached `at`, and not at the former time. None:
-        never.
+        """Have `wake` called when replicated time (see `now`) has reached `at`. This replaces the time that was set
+        before; None cancels it.
 
         Call this in commands, `wake` and `load` only. Replicated time advances even when there are no commands. Let a
         command set the first time, and `load` only repeat it: in an upgrade, nodes load a new object one after another.
@@ -273,8 +273,8 @@ class Replicated:
         return None
 
     def load(self, saved: Any) -> None:
-        """Override this to rebuild `Local` attributes. Called for a new object and after a restore, when all others are
-        set.
+        """Override this to rebuild `Local` attributes. Called for a new object and after a restore, once the replicated
+        attributes are set.
 
         `saved` is what `save` returned, as builtin types: lists in the place of tuples.
         """
@@ -295,8 +295,8 @@ R_co = TypeVar("R_co", covariant=True)
 class CommandCall(Protocol[P, R_co]):
     """A command of an object, as a callable.
 
-    `timeout` is in seconds, by default `Config.propose_timeout`; None waits for ever. A method's own argument of that
-    name gets it instead.
+    `timeout` is in seconds, by default `Config.propose_timeout`; None waits for ever. If the method itself has an
+    argument `timeout`, the value goes to that argument instead.
     """
 
     @overload
@@ -355,7 +355,7 @@ class Command(Generic[P, R]):
         def _add_1(self, n: int) -> int: ...
         ```
 
-        It is needed while a log may contain entries of that version, and while nodes run that do not know the new one.
+        Keep it while a log may contain entries of that version, or while some node does not know the new version.
         """
         if not 0 < version < self.version or version in self.functions:
             raise ConfigError(
@@ -551,13 +551,15 @@ class Signature:
         self.count = len(taken)
         self._names = [parameter.name for parameter in taken]
         self.defaults = {one.name: one.default for one in taken if one.default is not one.empty}
-        # The defaults of the arguments that are missing, by the number of given ones. Most calls need no more than
-        # this.
-        self._rests = {}
+        # The defaults to append to a call's arguments, by the number of given ones. Calls with keyword arguments take
+        # the slower `_complete`.
+        self._missing_defaults = {}
         if not by_name:
             defaults = tuple(self.defaults.values())
-            self._rests = {len(taken) - count: defaults[len(defaults) - count :] for count in range(len(defaults) + 1)}
-        self._by_place = len(taken) - len(by_name)
+            self._missing_defaults = {
+                len(taken) - count: defaults[len(defaults) - count :] for count in range(len(defaults) + 1)
+            }
+        self._positional_count = len(taken) - len(by_name)
         self._signature = signature.replace(parameters=taken)
         self.hints = {name: hints.get(name, Any) for name in self._names}
         """The types of the arguments, by their names."""
@@ -576,7 +578,7 @@ class Signature:
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode the arguments of a call; raises TypeError if the method does not take them."""
-        rest = None if kwargs else self._rests.get(len(args))
+        rest = None if kwargs else self._missing_defaults.get(len(args))
         args = self._complete(args, kwargs) if rest is None else args + rest
         try:
             data = self._write(args)
@@ -604,7 +606,7 @@ class Signature:
         left = dict(kwargs)
         try:
             rest = [left.pop(name) if name in left else self.defaults[name] for name in self._names[len(args) :]]
-            if not left and len(args) <= self._by_place:
+            if not left and len(args) <= self._positional_count:
                 return (*args, *rest)
         except KeyError:  # an argument without a default is missing
             pass
@@ -643,7 +645,7 @@ _TAKEN: Final = frozenset({"entry", "load", "now", "on", "save", "wake", "wake_a
 """Names that `Replicated` itself uses."""
 
 
-_OURS: Final = frozenset({"__orig_class__", "_alarm", "_home", "_name"})
+_INTERNAL: Final = frozenset({"__orig_class__", "_alarm", "_home", "_name"})
 """Attributes that are no part of the state."""
 
 
@@ -710,7 +712,7 @@ class Schema:
             raise changed_outside(f"{self._kind}.{name}")
         if name in self._floats:
             return float(value) if type(value) is int else value  # as it would be after a restore
-        if name not in self.names and name not in _OURS:
+        if name not in self.names and name not in _INTERNAL:
             raise ConfigError(
                 f"{self._kind}.{name} is not declared, so no snapshot would hold it: write `{name}: <its type>` into "
                 "the body of the class, with Local[...] if it is each node's own"

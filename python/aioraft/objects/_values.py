@@ -2,7 +2,7 @@
 results and state as MessagePack, for the log and for snapshots, by the types that a class declares.
 
 `writer` also limits how deeply values are nested. msgspec recurses until the stack is full, and `apply` has less stack
-left than a caller. A value that only the caller could encode would stop every node, again at each start.
+left than a caller. A value that the caller can encode and `apply` cannot would stop every node, again at each start.
 """
 
 from __future__ import annotations
@@ -56,7 +56,8 @@ _SEARCHED: Final = 20_000
 difference."""
 
 _SETTLED: Final = 4
-"""After a snapshot, each change of the table moves this many deferred changes into `_rows`: more than it adds."""
+"""After a snapshot, each change of the table moves this many deferred changes into `_rows`. It defers only one itself,
+so their number shrinks."""
 
 
 class _Unfrozen:
@@ -171,8 +172,8 @@ class Table(MutableMapping[K, V]):
         return len(self._rows) - len(self._gone) + len(self._added)
 
     def __iter__(self) -> Iterator[K]:
-        # This replaces the check that `dict` has: whether that fails would depend on whether this node takes a
-        # snapshot.
+        # This check for changes during an iteration replaces that of `dict`, which would raise only on nodes that are
+        # not taking a snapshot.
         sizes = self._sizes
         for keys in (self._rows, self._added):
             for key in keys:
@@ -383,7 +384,7 @@ def nests(hint: Any) -> bool:
 
 
 def has_floats(hint: Any) -> bool:
-    """Whether a type contains `float`, for which the codec writes other bytes than for an `int` of an earlier build."""
+    """Whether a type contains `float`. An earlier build may have stored an `int` there, which has other bytes."""
     inspect = _msgspec().inspect
     return any(isinstance(part, inspect.FloatType) for part in _type_parts(inspect.type_info(hint), inspect))
 
@@ -424,11 +425,11 @@ ARGUMENT_LEVELS_MAX: Final = 100
 """How deeply lists, dicts and other containers may be nested in an argument."""
 
 _LEVELS_MAX: Final = 200
-"""The same for the state and for results. This limit is higher, so that a command can put an argument into a
-container."""
+"""How deeply containers may be nested in the state and in results. This limit is higher, so that a command can put an
+argument into a container."""
 
 _NO_LEVEL: Final = bytes({*range(256)} - {*range(0x80, 0xA0), *range(0xDC, 0xE0)})
-"""All bytes with which no array and no map begins in MessagePack. They include ASCII."""
+"""The bytes that cannot begin an array or a map in MessagePack. They include ASCII."""
 
 
 def writer(hint: Any, levels_max: int = _LEVELS_MAX) -> Callable[[object], bytes]:

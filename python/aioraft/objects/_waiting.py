@@ -1,4 +1,4 @@
-"""What waits for changes of an object.
+"""Classes with which an object waits for changes and for times.
 
 `Waiters`: tasks that wait until a command wakes them. `Deadlines`: keys that are due at some time. `Watch`: iterates
 over the content of a `Dict`, then over each change.
@@ -77,7 +77,7 @@ class Waiters:
 K = TypeVar("K", bound=str | int)
 
 _OUTDATED_MAX: Final = 100
-"""How many outdated times the heap may contain, in addition to as many as there are valid ones."""
+"""The heap is rebuilt when its outdated times outnumber the valid ones by more than this."""
 
 
 class Deadlines(Generic[K]):
@@ -93,7 +93,7 @@ class Deadlines(Generic[K]):
         self._heap: list[tuple[float, K]] = []  # may also contain outdated times
 
     def set(self, key: K, seconds: float) -> None:
-        """Make a key due in `seconds` seconds. Raises ValueError, and changes nothing, unless they are positive."""
+        """Make a key due in `seconds` seconds. Raises ValueError, and changes nothing, unless `seconds` is positive."""
         if not 0 < seconds < math.inf:
             raise ValueError(f"{seconds} seconds: it must be a positive number")
         self._times[key] = at = self._owner.now + seconds
@@ -139,8 +139,8 @@ V = TypeVar("V")
 
 _KEPT: Final = 10_000
 _KEPT_BYTES: Final = 16 * 1024 * 1024
-"""How many changes are kept for readers, and in entries of how many bytes. A reader that is further behind starts again
-with the whole content."""
+"""Limits on the changes that are kept for readers: their number, and the bytes of their entries. A reader that is
+further behind starts again with the whole content."""
 
 
 class _Gone(enum.Enum):
@@ -185,7 +185,7 @@ class Changes(Generic[V]):
         self.is_watched = False
         """Whether changes are recorded, which begins with the first reader."""
         self._readers: dict[str, Waiters] = {}
-        """Those that wait for a change, by their prefixes."""
+        """The readers that wait for a change, by their prefixes."""
         self._unread = self._unread_bytes = 0
         """Changes since all readers were woken the last time, and the sizes of their entries."""
         self._recent: deque[tuple[int, str, V | _Gone, int]] = deque()
@@ -218,7 +218,7 @@ class Changes(Generic[V]):
                 readers.wake()
 
     def begin_anew(self) -> None:
-        """Drop the recorded changes after a restore, because those that led to the new state are not known here."""
+        """Drop the recorded changes after a restore or `clear`. Readers start again with the whole content."""
         self._recent.clear()
         self._bytes = 0
         self._complete_after = self._owner.entry.index
@@ -267,7 +267,7 @@ def _update(index: int, changed: Mapping[str, V | _Gone]) -> Update[V]:
 
 
 class RemoteChanges(Generic[V]):
-    """The same as `Changes`, for one reader on a client: it asks the node that the client is connected to."""
+    """Replaces `Changes` for one reader on a client: it reads from the node that the client is connected to."""
 
     has_begun = True
 
@@ -277,7 +277,7 @@ class RemoteChanges(Generic[V]):
         self._poll = remote.poll()
 
     def watch(self) -> None:
-        """Do nothing: the node begins to record at the first question."""
+        """Do nothing: the node begins to record at the first `read`."""
 
     async def read(self, after: int | None, prefix: str) -> tuple[int, list[Update[V]]]:
         """Return the index of the last entry that the node has applied, and the updates after the entry `after`."""

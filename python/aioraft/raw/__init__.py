@@ -1,11 +1,13 @@
 """raft-rs for programs with their own loop, storage and network, for example for simulators or teaching.
 
-Other programs should use `aioraft.Node`, which has all of these and the same engine. docs/raw.md shows the loop that a
+Other programs should use `aioraft.Node`, which adds all of these to raft-rs. docs/raw.md shows the loop that a
 `RawNode` needs, and which names replace those of rraft-py.
 
 Objects that a `RawNode` returns do not change when the node does. Only `RawNode.raft` shows the node's current state.
 Section numbers are those of the Raft paper, "In Search of an Understandable Consensus Algorithm", or of Ongaro's thesis
 where the text says so.
+
+Inside, `_classes` has the enums, `Config` and `Storage`, and `_errors` the exceptions. The rest is written in Rust.
 """
 
 from .._core._raw import (

@@ -216,9 +216,9 @@ class Storage(Protocol):
     """The methods through which a `RawNode` reads its log and state.
 
     The node never writes to the storage. You store the content of each `Ready` before you pass it to `advance`. A
-    method may raise the `StorageError`s that its docstring names. The call of the node raises any other exception
-    unchanged, and the node has stopped if the call was to change it. The methods must not call the node. `MemStorage`
-    is a storage in memory, and examples/raw_sqlite.py has one on SQLite.
+    method may raise the `StorageError`s that its docstring names. Any other exception passes unchanged through the
+    call of the `RawNode`, and stops the node unless that call only reads. The methods must not call the node.
+    `MemStorage` is a storage in memory, and examples/raw_sqlite.py has one on SQLite.
     """
 
     def initial_state(self) -> tuple[HardState, ConfState]:

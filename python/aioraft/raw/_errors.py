@@ -62,8 +62,8 @@ class PanickedError(RawError):
     """raft-rs has found an invalid state, such as a log that lacks acknowledged entries, and has stopped.
 
     The message is that of raft-rs, with its place in the source. If the storage raised an exception, that is the
-    `__cause__`. After a call that changes the node, each later call raises this error too. The storage is unchanged:
-    create a new node with it, as after a crash. After a call that only reads, the node can still be used.
+    `__cause__`. If the failed call was one that changes the node, each later call raises this error too. The storage
+    is unchanged: create a new node with it, as after a crash. If the call only read, the node can still be used.
     """
 
 

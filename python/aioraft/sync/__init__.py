@@ -14,8 +14,8 @@ Deadlines, which `timeout=None` removes where a call takes `timeout`:
 
 - `connect`, `lock`, `semaphore`, `ready`, `wait_for_leader`, `snapshot`, `Queue.get` and `Queue.wait_for_room` have one
   of 10 seconds. Their asynchronous forms have none.
-- Other calls use `Config`: 10 seconds for proposals and reads.
-- The first call also connects. That has the deadline of `connect`, whatever the call's own one is.
+- Other calls have the deadlines in `Config`: 10 seconds for proposals and reads.
+- The first call also connects. Connecting has the deadline of `connect`, not that of the call.
 - Entering an `election`, its `leader()` and `resign()`, iterations, `wait_stopped()`, and the start of a node with
   `name=` have none. Ctrl-C, or `close()` from another thread, ends them.
 

@@ -104,7 +104,7 @@ class Commits(Steps[Entry], of=_entries.Commits):
     @property
     def position(self) -> int:
         """As `aioraft.Commits.position`."""
-        if self._arrived:  # since an interrupted call
+        if self._arrived:  # an entry that an interrupted call has not returned
             return cast(int, self._arrived[0].index) - 1
         return cast(int, self._target(self._per_process.runner()).position)
 
@@ -168,7 +168,7 @@ class Lock(Bodies[Grant]):
 
 
 class Election(Bodies[Grant]):
-    """As `aioraft.coordination.Election`. The body learns as under a `Lock` that it no longer leads.
+    """As `aioraft.coordination.Election`. The body learns of a lost leadership as it does of a lost `Lock`.
 
     `with` waits without a deadline until this process is elected.
     """
@@ -473,7 +473,7 @@ class Node(_ReplicaCalls[R]):
     def join(cls, *, state_machine: None = ..., **settings: Unpack[_Joining]) -> Node[Never]: ...
     @classmethod
     def join(cls, *, name: str, seeds: Sequence[str], bootstrap_expect: int = 3, **settings: Any) -> Node[Any]:
-        """Return a node that finds its place in a cluster by its name: see `aioraft.Node.join`."""
+        """Return a node that joins a cluster under a name instead of an id: see `aioraft.Node.join`."""
         return cls(name=name, seeds=seeds, bootstrap_expect=bootstrap_expect, **settings)
 
     id = value(_node.Node, lambda node: node.id)
@@ -604,8 +604,8 @@ class Set(Blocking, objects.Set[S], Generic[S]):
 
 
 def proxy_of(per_process: PerProcess, owner: Callable[[Any], Any], kind: Any, name: str) -> Proxy:
-    """Return the object called `name`; `kind` is its class, with or without type parameters. `owner` returns what has
-    it, given the client or node.
+    """Return the object called `name`; `kind` is its class, with or without type parameters. Given the client or node,
+    `owner` returns the object's owner: that client or node, or one of its groups.
     """
     plain = without_mark(kind)
     origin: Any = typing.get_origin(plain) or plain

@@ -6,7 +6,7 @@ method of the same name on that thread. If the result can be used only there, it
 
 The caller puts its call into a `CallQueue`, which wakes the loop, and waits for a plain lock, which signals can
 interrupt. `asyncio.run_coroutine_threadsafe` does the same with a socket, a future, a condition and two more turns of
-the loop. Each of them releases the GIL, for which all other threads then compete.
+the loop. Each of these steps releases the GIL, for which all other threads then compete.
 
 A forked child has none of its parent's threads, and would wait for ever for a lock that one of them held. So each
 process creates its own `LoopThread`.
@@ -70,7 +70,7 @@ class WrappedMethod(Protocol[P, T_co]):
 
 
 class Proposing(Protocol[P]):
-    """The same for a method that returns the result of the state machine."""
+    """The type of a wrapped method that returns the result of the state machine, for type checkers."""
 
     def __get__(self, proxy: Calls[T], kind: type, /) -> Callable[P, T]: ...
 
@@ -91,7 +91,7 @@ class Runner:
     """A client or a node in one process, with the thread of its event loop."""
 
     def __init__(self, make: Callable[[], Service], *, connects: bool) -> None:
-        """With `connects`, as for clients, the first call starts it."""
+        """`connects` is true for a client, which its first call starts."""
         self._make = make
         self._connects = connects
         self.service = make()
@@ -109,7 +109,7 @@ class Runner:
         return await result if inspect.iscoroutine(result) else result
 
     async def start(self) -> None:
-        """Start it, unless it is a client that has connected already."""
+        """Start the node, or the client unless it has connected already."""
         await (self._open() if self._connects else self.service.start())
 
     async def _open(self) -> None:
@@ -125,7 +125,7 @@ class Runner:
             await self.service.start()
             self.is_open = True
         except BaseException:
-            self.service = self._make()  # one that has failed cannot be started again
+            self.service = self._make()  # a client whose start has failed cannot be started again
             raise
         finally:
             self._opening = None
@@ -157,7 +157,7 @@ class PerProcess:
 
 
 class Proxy:
-    """A proxy for its target, for any thread."""
+    """Lets any thread use its target: an object that belongs to the loop's thread."""
 
     _proxies: ClassVar[dict[type, type[Proxy]]] = {}
     """The proxy classes for results of methods, by the classes of these results."""
@@ -211,7 +211,7 @@ class Steps(Proxy, Iterator[T]):
 
     def __init__(self, per_process: PerProcess, find: Callable[[Any], Any]) -> None:
         super().__init__(per_process, find)
-        self._arrived: deque[Any] = deque()  # those that no caller has got yet
+        self._arrived: deque[Any] = deque()  # items that no call has returned yet
 
     def __next__(self) -> T:
         try:
@@ -228,7 +228,7 @@ class Steps(Proxy, Iterator[T]):
 
 
 class Bodies(Proxy, Generic[T]):
-    """The proxy of a target with `async with`. Here it has `with`, whose body runs on the thread that enters it."""
+    """The proxy of an asynchronous context manager. It offers `with`, whose body runs on the thread that enters it."""
 
     def __init__(self, per_process: PerProcess, find: Callable[[Any], Any]) -> None:
         super().__init__(per_process, find)
@@ -273,7 +273,7 @@ class Bodies(Proxy, Generic[T]):
         return any(body.thread_id == here and body.runner is runner for body in tuple(self._bodies))
 
     def _own(self) -> _Body:
-        """Return the body that this thread has entered, or another one: a thread may close an exit stack of another."""
+        """Return this thread's body, or else the newest one: a thread may close another thread's exit stack."""
         bodies, here = tuple(self._bodies), threading.get_ident()  # a copy, because other threads may leave theirs
         return next((body for body in reversed(bodies) if body.thread_id == here), bodies[-1])
 
@@ -378,7 +378,7 @@ def giving(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> Wra
 
 
 def beginning(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> WrappedMethod[P, F]:
-    """Wrap a method that returns a lock or election. It needs no connection, so the result works in any process."""
+    """Wrap a method that returns a lock or election. The call needs no connection; its result works in any process."""
     name, limited = method.__name__, _limited(method)
 
     def call(owner: Proxy, /, *args: Any, **kwargs: Any) -> F:
@@ -663,7 +663,7 @@ class LoopThread:
 
 
 class _Call:
-    """A call that another thread waits for. That thread uses only `result`, and the loop's thread the other methods."""
+    """A call that runs on the loop's thread, while the calling thread waits for `over` and then takes the `result`."""
 
     __slots__ = (
         "_args",

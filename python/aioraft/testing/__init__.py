@@ -1,6 +1,8 @@
 """For tests: `Cluster`, real nodes in one process, and `Simulation`, a state machine in a simulated cluster.
 
 The pytest fixtures `raft_cluster` and `raft_simulation` make them: see `aioraft.testing.plugin`.
+
+Inside, `_cluster` and `_simulation` have these classes, and `_replicas` checks that the simulated replicas agree.
 """
 
 TYPE_CHECKING = False  # type checkers treat it as True

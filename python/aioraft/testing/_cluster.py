@@ -44,9 +44,9 @@ class Cluster(Generic[R]):
     ```
 
     `factory` is called once for each node, because each needs a state machine of its own. Ports are chosen by the
-    system. With a `data_dir`, each node has a directory of its own in it, and can be crashed and restarted. Without,
-    the logs are in memory, and a node that has stopped cannot be restarted. `seed` decides which messages `drop` loses;
-    None chooses one at random (see `Cluster.seed`).
+    system. With a `data_dir`, each node has a directory of its own in it, and can be crashed and restarted. Without
+    one, the logs are in memory, and a node that has stopped cannot be restarted. `seed` decides which messages `drop`
+    loses; None chooses a seed at random (see `Cluster.seed`).
 
     Network faults drop packets silently: connections stay up. All of them last until `heal`.
     """
@@ -249,9 +249,9 @@ class Cluster(Generic[R]):
         await node.aclose()
 
     async def restart(self, number: int) -> Node[R]:
-        """Start node `number` again, from its data directory and with a fresh state machine, and return it.
+        """Start node `number` again, from its data directory and with a new state machine, and return it.
 
-        Crash it, or close it, first. Raises `RaftError` where the logs are in memory: such a node cannot be restarted.
+        Crash it, or close it, first. Raises `RaftError` if the logs are in memory: such a node cannot be restarted.
         """
         if self._data_dir is None:
             raise RaftError(f"node {number} cannot come back: its log was in memory; give the cluster a data_dir")
@@ -266,7 +266,7 @@ class Cluster(Generic[R]):
         """Start another node, add it as a learner, and return it. Its id is `number`, by default the next one.
 
         `await node.promote(number)`, on any node, gives it a vote, and `await node.remove(number)` removes it. Raises
-        TimeoutError after `timeout` seconds without a leader, else what `add_learner` does.
+        TimeoutError after `timeout` seconds without a leader, and the errors of `add_learner`.
         """
         self._check_opened()
         if number is None:

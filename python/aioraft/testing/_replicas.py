@@ -1,5 +1,5 @@
-"""The replicas of a simulated state machine, and the checks that they agree, after each entry and each snapshot. They
-differ as they would on several machines: in local clocks and the order of sets.
+"""The replicas of a simulated state machine, and the checks that they agree, after each entry and each snapshot. The
+replicas differ as they would on several machines: in local clocks and the order of sets.
 
 The order of a set depends on the size of its hash table, which grows with the largest number of elements that it has
 ever had, and on the order in which colliding elements were added. Both differ after a restore from a snapshot.
@@ -47,7 +47,7 @@ __all__ = [
 PLAIN: Final = frozenset({bool, bytes, bytearray, complex, float, int, str, type(None)})
 BRACKETS: Final[dict[type, tuple[str, str]]] = {dict: ("{", "}"), list: ("[", "]"), tuple: ("(", ")"), set: ("{", "}")}
 FIELDS: Final = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__", "__pydantic_fields__")
-"""What classes with declared fields have: dataclasses, and those of msgspec, attrs and pydantic."""
+"""The attributes that mark classes with declared fields: dataclasses, and classes of msgspec, attrs and pydantic."""
 ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
 LONGEST: Final = 400
 
@@ -295,7 +295,7 @@ class Replica(StateMachine[R]):
 
     @property
     def is_amid(self) -> bool:
-        """Whether entries of a batch are still to be settled. The state then includes them already."""
+        """Whether `settle` is still to be called for some entries of a batch. The state already includes them."""
         return bool(self._pending)
 
     def settle(self, value: R, error: BaseException | None) -> None:
@@ -369,7 +369,7 @@ class Walker:
 
 
 def check_snapshots(factory: Callable[[], StateMachine[Any]], log: list[Record], rng: random.Random) -> int:
-    """Take snapshots at random places of a log and restore them; returns how many, raises `Disagreement`."""
+    """Take snapshots after random entries of a log and restore them. Return how many. Raises `Disagreement`."""
     if not log:
         return 0
     walker = Walker(factory(), log, "a replica that applied the log again")
@@ -404,8 +404,8 @@ def _round_trip(
             f"with entries applied before and between its chunks it is\n  {shown(found, expected)}.\n"
             "Copy what `snapshot` returns, or what it is made of, before it returns.",
         )
-    # A node that lags behind has an older state, which `restore` must replace. A faulty one keeps what later entries
-    # have removed, which shows best after a short lag.
+    # A node that lags behind has an older state, which `restore` must replace. A faulty `restore` keeps what later
+    # entries have removed, which shows best after a short lag.
     restored = factory()
     lag = rng.choice([place, 1 + rng.randrange(place), *(1 + rng.randrange(min(place, far)) for far in (8, 32))])
     Walker(restored, log, "").go_to(place - lag)
@@ -431,7 +431,9 @@ def _round_trip(
 
 
 def _take_slowly(walker: Walker, entry: Entry) -> tuple[list[bytes], bool]:
-    """Take a snapshot, and apply entries before and between its chunks. Return these, and whether it is one value."""
+    """Take a snapshot, and apply entries before and between its chunks. Return the chunks, and whether the snapshot
+    was a single bytes value.
+    """
     try:
         taken = walker.machine.snapshot()
         walker.step()
@@ -550,7 +552,7 @@ class Clocks:
         return None if ns is None else ns / 1e9
 
     def _substitutes(self) -> dict[int, Any]:
-        """Return what replaces the functions of `time`, by the ids of these."""
+        """Return the substitutes for the functions of `time`, by the `id` of each real function."""
         found: dict[int, Any] = {}
         for name, real in REAL.items():
             if name in ("localtime", "gmtime", "ctime"):
