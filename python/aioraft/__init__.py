@@ -7,21 +7,29 @@
 | `aioraft.coordination` | locks, elections and timers, as `Node` returns them |
 | `aioraft.testing` | a cluster of real nodes in one process, a simulated one, and their pytest fixtures |
 | `aioraft.aiohttp`, `aioraft.asgi` | a node that starts and closes with a web application |
-| `aioraft.sync` | the same calls for programs without an event loop |
+| `aioraft.sync` | blocking nodes and clients, for programs without an event loop |
+| `aioraft.prometheus` | the metrics of nodes and clients, for Prometheus |
+| `aioraft.raw` | raft-rs alone, for programs with their own loop, storage and network |
 | `aioraft._cli` | the command `aioraft`, also `python -m aioraft` |
 | `aioraft._web`, `aioraft._patroni` | the dashboard and other HTTP pages; Patroni's store |
 
-Start reading at `_node`: `Node` checks its arguments with `_config`, binds its address and gets its id with `_start`,
-and passes everything else to the core, which is the class `Core` of the extension module `_core`. `_calls` has the
-methods that `Node` shares with `Client`. `_entries`, `_leadership`, `_changes`, `_status` and `_metrics` turn the
-core's futures and figures into the results of these methods, and `_pacing` keeps them from blocking the event loop. The
-core calls `_state_machine`, which also compares the state with that of other nodes, `_snapshots`, and `_outcomes`,
-which encodes results for clients.
+Start reading at `_node`. `Node` passes most of its work to the core: the class `Core` of the extension module `_core`.
+
+| module | what |
+|---|---|
+| `_node`, `_client`, `_groups` | `Node`; `Client`; groups, which are further logs on the same nodes |
+| `_calls`, `_changes` | the methods that these three share; the methods of `Node` that change the members |
+| `_config`, `_start` | settings, and checks of arguments; how a node binds its address and gets its id |
+| `_entries`, `_leadership`, `_status`, `_metrics` | turn the core's futures and figures into the results of methods |
+| `_pacing` | keeps calls from blocking the event loop; cancels the body of an `async with` |
+| `_state_machine` | the base class of an application's state, and the comparison of its copies on different nodes |
+| `_snapshots`, `_outcomes` | called by the core: take and restore snapshots; encode results for clients |
+| `_errors`, `_admin` | the public exceptions; the exception of operators' requests |
 
 From the first release on, a public class must stay in its module, because pickles name the module.
 
-Importing this package loads only the extension module. `_public` has all public names, and is loaded when the first of
-them is used.
+Importing this package loads only the extension module and `_importing`, which loads `_public` when the first public
+name is used. `_public` has all public names.
 """
 
 from . import _core as _core  # raises ImportError if it is missing or does not support this Python

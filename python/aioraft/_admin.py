@@ -20,11 +20,14 @@ Kind: TypeAlias = Literal[
     "unsupported",
     "forming",
 ]
-"""Why the request failed. "unreachable", "turned-away": no request was sent, because there was no connection, or
-because the node or the client ended it in the handshake. "lost": the request was sent, and no answer came. Otherwise
-the node has answered: it does not know whether it carried out the request ("unknown"), "refused" it, is "not-leader",
-"timed-out" or "closed" before the end, does not know this kind of request ("unsupported"), or its cluster is not formed
-yet ("forming")."""
+"""Why the request failed.
+
+- Not sent: there was no connection ("unreachable"), or the node or the client ended the handshake ("turned-away").
+- Sent, and no answer came: "lost".
+- The node has answered that it does not know whether it carried out the request ("unknown"), has "refused" it, does not
+  lead ("not-leader"), "timed-out" or was "closed" before it was done, does not know this kind of request
+  ("unsupported"), or has no formed cluster yet ("forming").
+"""
 
 
 class AdminError(RaftError):

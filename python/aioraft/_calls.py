@@ -57,33 +57,33 @@ __all__ = ["Calls", "Coordinates", "ReplicaCalls", "wait_uninterrupted"]
 class Coordinates(abc.ABC):
     """Locks, elections and timers of every `Node`, leader or not, and every `Client`. Their state is replicated.
 
-    What they have in common:
+    What these methods have in common:
 
     - `name`: the same on all nodes. Each method has names of its own: a lock and an election of one name are
       independent.
-    - `ttl`: seconds. A node without contact to the cluster for this long loses its locks and its places in line. So
-      does a node whose event loop is blocked, since the loop renews them. Choose it longer than a change of leader
-      takes, which is about twice `Config.election_timeout`. Locks of a process that has died are free after `ttl`, or
-      as soon as its node has started again. A client's `session_ttl` counts if it is shorter.
+    - `ttl`: seconds. A node without contact to the cluster for this long loses its locks and its places in their
+      queues. So does a node whose event loop is blocked, since the loop renews them. Choose a `ttl` longer than a
+      change of leader, which takes about twice `Config.election_timeout`. Locks of a process that has died are free
+      after `ttl`, or as soon as its node has started again. A client's `session_ttl` replaces `ttl` if it is shorter.
     - If a lock is lost while its body runs, the body is cancelled before another node can get the lock. A body cannot
       be cancelled if its process or machine is stopped, or if it does not await. It then runs beside the next holder:
-      use the token against that. If the machine's clock had stopped as well, the body is cancelled within a third of
-      `ttl` after the node has caught up with the log.
+      let the protected resource check the fencing token. If the machine's clock had stopped as well, the body is
+      cancelled within a third of `ttl` after the node has caught up with the log.
     - Clocks may differ in speed by 0.2 %, and in time by any amount.
-    - A lock is kept if its node needs longer than `ttl` to apply what is committed.
+    - A node keeps its locks even if it needs longer than `ttl` to apply what is committed.
     - `note`: who wants the lock and why, for `locks()`, errors and operators, such as "import of 2026-12-20". By
-      default the host and the process.
+      default it names the machine and the process.
     - Waiting calls cost nothing, and are served in the order of the log.
     - Without a majority of the members no lock can be acquired, and held ones are lost when their lease ends.
 
-    They raise `ConfigError` if an argument is wrong, `ReentrantCallError` inside `apply`, `NodeClosedError` and
+    The methods raise `ConfigError` if an argument is wrong, `ReentrantCallError` inside `apply`, `NodeClosedError` and
     `FatalError`. `docs/coordination.md` has examples.
     """
 
     _config: Config
     _session_ttl: float = math.inf
     _is_process_ending = False
-    """Whether this is closed because its process ends, and with it the work under its locks."""
+    """Whether this node or client closes because its process ends. The work under its locks then ends, too."""
     _held: Claims | None = None
 
     @abc.abstractmethod
@@ -100,12 +100,12 @@ class Coordinates(abc.ABC):
         ```
 
         `timeout` is in seconds; None waits for ever, and 0 takes the lock only if it is free. Raises `LockTimeoutError`
-        (also a TimeoutError) if the lock was not free by then. A call that has ended keeps no place in line.
+        (also a TimeoutError) if the lock was not free by then. A call that has ended leaves the lock's queue.
 
         If the lock is lost before the body has ended, `async with` raises `LockLostError`. Without this error, no other
         node held the lock while the body ran. An exception of the body takes precedence. A cancellation from elsewhere
-        is never taken for a loss. The task that enters the lock is the one that a loss cancels, so do not enter it
-        through `asyncio.gather` or `wait_for`. See `Coordinates` for the rest.
+        is never mistaken for a loss. A loss cancels the task that entered the lock, so do not enter the lock through
+        `asyncio.gather` or `wait_for`. See `Coordinates` for the rest.
 
         When the body begins, this node has applied everything that is before the grant in the log.
 
@@ -128,8 +128,8 @@ class Coordinates(abc.ABC):
         """Run the body of an `async with` at most `permits` times at once in the whole cluster.
 
         Give the same `permits` on all nodes: each caller waits until there are fewer holders than its own `permits`.
-        Everything else is as with `lock`, except that several holders can have the same token. If `async with` is left
-        by another task than the one that has entered it, as with an exit stack, use one semaphore object for each task.
+        Everything else is as with `lock`, except that several holders can have the same token. If one task enters the
+        `async with` and another one leaves it, as with an exit stack, use one semaphore object for each task.
         """
         return Lock(self._claims, "semaphore", name, permits=permits, ttl=ttl, timeout=timeout, note=note)
 
@@ -168,10 +168,10 @@ class Coordinates(abc.ABC):
         Each tick is claimed by one node, once. A tick is missed if no node can take it when it is due, because a node
         has just died, or still works on the tick before. `missed` says what happens then:
 
-        - "skip": only the newest missed tick runs, late. A tick whose node dies at work, or loses the timer, is not
-          repeated: every tick runs at most once.
-        - "run": all missed ticks run, one after the other. A tick whose node dies at work runs again, under the same
-          `Tick.token`, until one node has finished it.
+        - "skip": only the newest missed tick runs, late. If a node dies or loses the timer during a tick, that tick is
+          not repeated: every tick runs at most once.
+        - "run": all missed ticks run, one after the other. If a node dies during a tick, that tick runs again, with the
+          same `Tick.token`, until one node has finished it.
 
         The cluster forgets a timer if no node has waited for it for an interval and a minute; with "run", for two
         intervals and 30 days. A program that leaves the loop by `break` gives the timer up, after `ttl` at the latest.
@@ -194,10 +194,11 @@ class Coordinates(abc.ABC):
     ) -> Timer:
         """Tick at the times of a crontab, on one node of the cluster: `node.cron("*/5 * * * *", name="report")`.
 
-        The ticks follow wall-clock time in the time zone `tz`. It is the median of the connected nodes' clocks, or the
-        later one of two; `Status.clock_ahead_ns` says how far this node's clock is off. For daylight saving time, the
-        rules of Debian's cron apply. No tick comes twice, even if the next node's clock is behind. The first tick is
-        the next one after a node first waits for it. A sixth field, in front, is for seconds.
+        The ticks follow wall-clock time in the time zone `tz`. That time is the median of the connected nodes' clocks,
+        or the later one of two; `Status.clock_ahead_ns` says how far this node's clock is off. For daylight saving
+        time, the rules of Debian's cron apply. No tick comes twice, even if the next node's clock is behind. The first
+        tick is the next matching time after a node first waits for the timer. `expression` may have a sixth field, in
+        front, for seconds.
 
         If the date was ahead and is corrected, the next tick follows the correct date. After a correction of up to a
         minute, the timer waits until the old date is reached again. Ticks that ran too early run again only if their
@@ -325,8 +326,8 @@ class Calls(Coordinates, Generic[R]):
             tasks.create_task(node.wait_stopped())
         ```
 
-        In the other order, the group would wait for the node to close, and the node for the end of the group.
-        Cancelling stops the waiting. Raises `NodeClosedError` if the node is not started.
+        Enter the task group first: otherwise it would wait for the node to close, and the node would close only after
+        the group. Cancelling stops the waiting. Raises `NodeClosedError` if the node is not started.
         """
         core = self._core
         try:
@@ -341,8 +342,9 @@ class Calls(Coordinates, Generic[R]):
             raise LockLostError(f"{' and '.join(own)} is lost: the task that holds it has closed {self._who}")
 
     async def _begin_to_close(self, spent_s: float = 0.0) -> asyncio.Future[None] | None:
-        """Release locks and refuse new calls; return a future that is done when the core is closed. `spent_s` seconds
-        of `Config.close_timeout` are for something else.
+        """Release locks and refuse new calls; return a future that is done when the core is closed.
+
+        `spent_s` is subtracted from `Config.close_timeout`: the caller has used these seconds, or needs them itself.
         """
         left = max(0.0, self._config.close_timeout - spent_s)
         try:
@@ -356,7 +358,7 @@ class Calls(Coordinates, Generic[R]):
         return closed
 
     def _unfinished(self) -> set[asyncio.Task[None]]:
-        """Return the calls of objects that go on after their caller was cancelled."""
+        """Return the calls of replicated objects that continue although their callers were cancelled."""
         return {call for target in self.objects.values() for call in target._home.unfinished}
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
@@ -447,6 +449,8 @@ class Calls(Coordinates, Generic[R]):
 
     async def query(self, question: Data, *, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> Any:
         """Call `query` of the state machine, and return its result; see `StateMachine.query`.
+
+        `question` is the argument of that method, encoded by the caller.
 
         The result includes everything that was committed before this call. With `stale`, this node answers from what it
         has applied, without asking the other nodes.
@@ -616,13 +620,13 @@ async def wait_uninterrupted(future: asyncio.Future[None]) -> None:
 
 @paced_calls
 class ReplicaCalls(Calls[R]):
-    """What a process can do beyond `Calls` with a log of which it has a copy: that of its `Node`, or of a `Group`."""
+    """`Calls`, and the methods that need a local copy of the log: for a `Node`, or a `Group` of which it has a copy."""
 
     _state_machine: StateMachine[R]
     _is_group: ClassVar = False
 
     def _away(self) -> Container[int]:
-        """Return the nodes for whose notes commands of replicated objects do not wait: see `Caller`."""
+        """Return the nodes that need not announce which commands they know before one is sent: see `Caller._voters`."""
         return ()
 
     async def snapshot(self, *, timeout: float | None = None) -> int:

@@ -40,7 +40,7 @@ class AddLearner:
     """Adds a member without a vote. If the node is a member already, only its address and metadata change."""
 
     id: int
-    """The new member's id, never a former one's. The caller gives it, so that a repeated call adds only one node."""
+    """An id that no former member had. The caller chooses it, so that a repeated call adds only one node."""
     address: str
     """Its address for the other nodes, "host:port"."""
     metadata: Mapping[str, str] | None = None
@@ -49,7 +49,7 @@ class AddLearner:
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Promote:
-    """Gives a learner a vote, once it has caught up. Changes nothing if it has one."""
+    """Gives a learner a vote, once it has caught up. Changes nothing if the member is a voter already."""
 
     id: int
     """The learner's id."""
@@ -57,7 +57,7 @@ class Promote:
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Demote:
-    """Makes a voter a learner. Changes nothing if it is one."""
+    """Makes a voter a learner. Changes nothing if the member is a learner already."""
 
     id: int
     """The voter's id."""
@@ -98,7 +98,7 @@ class MemberInfo:
     metadata: Mapping[str, str]
     """Its metadata, set by the node itself or by the call that added it."""
     connected: bool
-    """Whether this node is connected to it; for this node itself, whether it runs."""
+    """Whether this node is connected to the member. For this node itself: whether it runs."""
     trouble: str | None
     """Why there is no connection, in one sentence, if this node knows the reason."""
 
@@ -219,8 +219,8 @@ class ChangesMembers(abc.ABC):
     async def promote(self, id: int, *, timeout: Timeout = DEFAULT_TIMEOUT, force: bool = False) -> MembershipChange:
         """Give a learner a vote. This waits until the learner has caught up, or the deadline has passed.
 
-        It has caught up when, within an election timeout, it receives all entries that the log had at the beginning of
-        that time. If it does not run, cannot be reached or is too slow, it stays a learner, and the
+        A learner has caught up once it needs less than an election timeout to receive all entries that the log had when
+        that period began. If it does not run, cannot be reached or is too slow, it stays a learner, and the
         `MembershipTimeoutError` says so. See `ChangesMembers` for the rest.
         """
         return await self.change_members([Promote(id)], timeout=timeout, force=force)
@@ -250,8 +250,8 @@ class ChangesMembers(abc.ABC):
     ) -> MembershipChange:
         """Change the address or the metadata of a member; what is not given stays as it is.
 
-        A running node announces its address to the others by itself. Use this if it cannot reach them before they know
-        its address. `metadata` replaces all former metadata. See `ChangesMembers` for the rest.
+        A running node announces its address to the others by itself. Use this method for a node that cannot connect to
+        them to do so. `metadata` replaces all former metadata. See `ChangesMembers` for the rest.
         """
         return await self.change_members([UpdateMember(id, address, metadata)], timeout=timeout)
 
@@ -288,7 +288,7 @@ class ChangesMembers(abc.ABC):
         joint change; in two changes if the old node is the only voter. Start it as for `add_learner`.
 
         After a lost answer, an error or a crash half-way, repeat the call on any node: it continues where it stopped.
-        If the new node is a member already, the error says so. See `ChangesMembers` for the rest.
+        If the call fails after it has added the new node, the error says so. See `ChangesMembers` for the rest.
         """
         added = AddLearner(check_id("new", new), address, metadata)
         swapped: list[Change] = [Promote(new), Remove(check_id("old", old))]
@@ -309,7 +309,7 @@ class ChangesMembers(abc.ABC):
             raise MembershipError(f"neither node {old} nor node {new} is a member of this cluster: add node {new}")
         try:
             if not any(member.votes for number, member in members.items() if number != old):
-                # A leader leaves only if another node votes already.
+                # `old` is the only voter, so it leads. A leader can be removed only if another voter can take over.
                 await self.change_members(swapped[:1], timeout=left.seconds(), force=force)
                 removed = await self.change_members(swapped[1:], timeout=left.seconds(), force=force)
                 return dataclasses.replace(removed, ids=(new, old))

@@ -57,7 +57,7 @@ def connect(
     - `cluster`: the name of the cluster, as on its nodes.
     - `config`: the deadlines, limits and `tls` of this process. Other fields have no effect on a client.
     - `timeout`: seconds to connect, for which the cluster needs a leader. After that, `async with` raises
-      `ReadTimeoutError`. None waits for ever, so scripts and tools should give a timeout. The log says what the client
+      `ReadTimeoutError`. None waits for ever, so scripts and tools should give a timeout. The client logs what it
       waits for.
 
     Raises `ConfigError`, and ImportError without msgspec.
@@ -69,10 +69,10 @@ def connect(
 class Client(Calls[Any]):
     """Uses a cluster from a process that is not one of its nodes. Made by `connect`; `Calls` describes its methods.
 
-    One node, its host, proposes for the client and answers its queries. If the host fails, the client uses another node
-    and all calls continue there: proposals are still applied exactly once, watches and `commits()` continue without a
-    gap, and locks are kept. The nodes report their addresses, so the client also survives that all of them are
-    replaced, one after another.
+    The client is connected to one node, called its host, which proposes for it and answers its queries. If the host
+    fails, the client uses another node and all calls continue there: proposals are still applied exactly once, watches
+    and `commits()` continue without a gap, and locks are kept. The client learns the members' addresses from the nodes,
+    so it keeps working if all nodes are replaced, one after another.
 
     If the client has no contact with the cluster for `session_ttl`, its session ends: pending proposals raise
     `OutcomeUnknownError`, whose message says so, and locks are lost. The client then continues with a new session.
@@ -145,10 +145,10 @@ class Client(Calls[Any]):
     async def aclose(self) -> None:
         """Release locks, let pending calls end, and close the session, so that others can take the locks at once.
 
-        The code under locks, elections and ticks is cancelled, and has half of `Config.close_timeout` to end. Locks
-        under which it goes on for longer are free after their `ttl`. Calls that have not ended after the whole timeout,
-        or those to groups after half of it, raise `NodeClosedError`. `aclose` may be called again. If it is cancelled,
-        it stops waiting, but the client closes. For a task that holds a lock itself, see `Node.aclose`.
+        The code under locks, elections and ticks is cancelled, and has half of `Config.close_timeout` to end. If it
+        runs longer, its lock is free only after its `ttl`. Pending calls raise `NodeClosedError` after the whole
+        timeout; calls to groups do so after half of it. `aclose` may be called again. If it is cancelled, it stops
+        waiting, but the client closes. For a task that holds a lock itself, see `Node.aclose`.
         """
         own, began = self._leave_own_locks(), time.monotonic()
         self._remote.has_ended = True
@@ -184,8 +184,8 @@ class Client(Calls[Any]):
         await lobby.state.say("hello")
         ```
 
-        `make` is the same as on the nodes, and says what `Group.state` is. Its state stays on the nodes. Another call
-        with the same arguments returns the same object, with its connections. Raises `ConfigError`.
+        `make` is the same as on the nodes, and determines the class of `Group.state`. The data stays on the nodes.
+        Another call with the same arguments returns the same object, with its connections. Raises `ConfigError`.
         """
         from ._groups import ClientGroups  # needed only by programs with groups
 
@@ -216,12 +216,12 @@ class Client(Calls[Any]):
 
 
 async def ask_host(core: _core.Core, question: bytes, seconds: float | None, *, stale: bool) -> Any:
-    """Return the answer of the host's state machine."""
+    """Query the state machine of the host, the node that `core` is connected to, and return its answer."""
     return await _outcomes.answer_of(core.query(question, APPLICATION, stale, seconds))
 
 
 class Reader:
-    """What the core has instead of a state machine: decodes the results and answers that the host sends."""
+    """Replaces the state machine in a client's core: decodes the results and answers that the connected node sends."""
 
     def apply(self, entry: Entry) -> Any:
         if entry.kind == APPLICATION:

@@ -62,13 +62,13 @@ class Config:
     propose_timeout: float | None = 10.0
     """The default deadline of `propose`, `propose_many` and `transfer_leader`; None waits for ever."""
     read_timeout: float | None = 10.0
-    """The default deadline of `read_barrier`; None waits for ever."""
+    """The default deadline of `read_barrier` and of queries; None waits for ever."""
     membership_timeout: float | None = 60.0
     """The default deadline of `add_learner`, `promote` and the other membership changes; None waits for ever. It is
     longer than for proposals, because a learner must first catch up, and may need a snapshot for that."""
     absence_timeout: float = 300.0
-    """After this time out of reach, a node's copies of groups move to other nodes, if the groups were made with
-    `replicas`."""
+    """When a node has been unreachable for this long, its copies of groups move to other nodes. Applies only to groups
+    that were made with `replicas`."""
     key_lifetime: float = 3600.0
     """How long the cluster remembers the `key` of a proposal. It remembers a million keys at most."""
     close_timeout: float = 5.0
@@ -86,23 +86,23 @@ class Config:
     max_uncommitted_bytes: int = 256 * _MIB
     """A leader accepts no more commands while its uncommitted entries have this many bytes."""
     max_unapplied_bytes: int = 64 * _MIB
-    """How many bytes of committed entries wait in memory for `apply`; the node reads the others from the log again. All
-    groups besides the node's own log have as much together."""
+    """How many bytes of committed entries wait in memory for `apply`; the node reads the others from the log again. The
+    node's own log has this limit, and all its groups share a second one of the same size."""
     entry_cache_bytes: int = 64 * _MIB
-    """How many bytes of the log's newest entries are kept in memory. All groups besides the node's own log have as much
-    together."""
+    """How many bytes of the log's newest entries are kept in memory. The node's own log has this limit, and all its
+    groups share a second one of the same size."""
     snapshot_entries: int | None = 100_000
-    """A node takes a snapshot when it has applied this many entries since the last one, with at least as many bytes as
-    the last snapshot, so that it does not write a large state too often. None: their number does not matter."""
+    """A node takes a snapshot when it has applied this many entries since the last one. Together they must be at least
+    as large as the last snapshot, so that a large state is not written too often. None: their number is ignored."""
     snapshot_bytes: int | None = 256 * _MIB
     """A node takes a snapshot when the entries applied since the last one have this many bytes. None: their size does
     not matter."""
     snapshot_trail: int = 10_000
-    """How many entries before a snapshot stay in the log, with about `snapshot_bytes` at most. A follower that lacks
+    """How many entries before a snapshot stay in the log, up to a size of about `snapshot_bytes`. A follower that lacks
     only these gets them, and not the whole snapshot."""
     log_bytes: int = 256 * _MIB
     """When the log's files have this many bytes, the node removes those that a snapshot replaces. On a volume of less
-    than 2 GiB, this, `snapshot_bytes` and `max_uncommitted_bytes` are an eighth of the volume at most."""
+    than 2 GiB, `log_bytes`, `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the volume."""
     snapshot_rate: int = 64 * _MIB
     """A leader sends a follower at most this many bytes of a snapshot per second."""
     max_clients: int = 4096
@@ -256,8 +256,8 @@ class DefaultTimeout(enum.Enum):
 
 
 DEFAULT_TIMEOUT: Final = DefaultTimeout.AS_IN_CONFIG
-"""Means a timeout that was not given, because None means to wait for ever. Use it in functions that pass a timeout
-on:
+"""Stands for the timeout in `Config`. None cannot do that, because it means to wait for ever. Use it as the default in
+functions that pass a timeout on:
 
 ```python
 async def put(item: str, *, timeout: aioraft.Timeout = aioraft.DEFAULT_TIMEOUT) -> int:
@@ -454,7 +454,7 @@ def _is_ip(host: str, *, version: int) -> bool:
 
 
 def is_short_text(text: object, max_bytes: int) -> TypeGuard[str]:
-    """Whether it is 1 to `max_bytes` bytes of text in UTF-8."""
+    """Whether `text` is a string of 1 to `max_bytes` bytes in UTF-8."""
     return isinstance(text, str) and is_utf8(text) and 1 <= len(text.encode()) <= max_bytes
 
 
@@ -497,7 +497,7 @@ _DAY_S: Final = 24 * _HOUR_S
 
 
 def warn_if_milliseconds(what: str, seconds: float, *, most: float | None = None) -> None:
-    """Warn if `seconds` is probably in milliseconds: above `most`, or without it, a multiple of 500."""
+    """Warn if `seconds` is probably in milliseconds: above `most` or, if that is None, a multiple of 500."""
     if most is None:
         is_strange = _STEP <= seconds <= _MOST and seconds % _STEP == 0 and seconds % _HOUR_S != 0
     else:

@@ -46,7 +46,7 @@ OBJECT: Final = 4
 TIME: Final = 5
 """The kind of an entry that advances replicated time."""
 NOTE: Final = TIME
-"""The same kind, for an entry with data: a note from one node to all others."""
+"""The kind of a note from one node to all others. A note is a `TIME` entry that has data."""
 
 # A long list is proposed in slices, so that the limits on pending proposals also hold within one call.
 _SLICE_ITEMS = 1024
@@ -54,7 +54,7 @@ _SLICE_BYTES = 1024 * 1024
 
 
 def key_block(key: str, lifetime: float) -> bytes:
-    """Return what an entry has before its command: a digest of `key`, and how long the cluster remembers it.
+    """Return the bytes that precede a command in its entry: a digest of `key`, and how long the cluster remembers it.
 
     Raises TypeError. If two keys had the same digest, the second command would be lost; 128 bits exclude that.
     """

@@ -107,7 +107,7 @@ class Outcome(enum.Enum):
     APPLIED_WITHOUT_RESULT = "applied without result"
     """Every node applies it exactly once, but this one does not know what `apply` returned. Do not propose it again."""
     UNKNOWN = "unknown"
-    """It was applied once, will be, or never will: if it is proposed again, it may be applied twice."""
+    """It may be applied already, later, or never. If it is proposed again, it may be applied twice."""
 
 
 class RaftError(Exception):
@@ -284,7 +284,7 @@ class MembershipTimeoutError(MembershipError, TimeoutError):
 
 
 class RemoteError(RaftError):
-    """Replaces, in a client, an exception that `apply` or `query` raised on a node. The message is its `repr`.
+    """Raised in a client for an exception that `apply` or `query` raised on a node. The message is that one's `repr`.
 
     This is for an application's own exceptions, whose classes the client may not have. Builtin ones, such as
     ValueError, and those of aioraft reach the client as they are. After an error in `apply`, this is the `__cause__` of

@@ -35,7 +35,7 @@ def lazily(package: str, *modules: str) -> tuple[Callable[[str], object], Callab
             found |= {name: getattr(module, name) for name in module.__all__}
         names = vars(sys.modules[package])
         for name, value in {"__all__": [*found], **found}.items():
-            names.setdefault(name, value)  # what a test has put there stays
+            names.setdefault(name, value)  # a name that a test has patched keeps its value
         return names
 
     def get(name: str) -> object:

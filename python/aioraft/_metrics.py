@@ -27,7 +27,7 @@ class Histogram:
     bounds_s: tuple[float, ...] = ()
     """The longest duration in each bucket, in seconds, ascending."""
     counts: tuple[int, ...] = (0,)
-    """The number of durations in each bucket, without those in earlier ones. The last number counts all longer ones."""
+    """The number of durations in each bucket, not cumulative. One more number counts those above the last bound."""
     sum_s: float = 0.0
     """The sum of all durations, in seconds."""
 
@@ -59,7 +59,7 @@ class Histogram:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ProposalMetrics:
-    """Proposals of this process, and of the clients it hosts, by outcome. Cancelled calls count as well."""
+    """Proposals of this process, and of the clients connected to it, by outcome. Cancelled calls count as well."""
 
     applied: int = 0
     """The command was applied, by this call or an earlier one with the same key."""
@@ -126,7 +126,7 @@ class PeerMetrics:
     connected: bool
     """Whether this node is connected to it."""
     connections: int = 0
-    """How often a connection was established after there was none. It grows with trouble in the network."""
+    """How often this node has connected or reconnected to the peer. The number grows with trouble in the network."""
     lag_entries: int | None = None
     """Entries of this node's log that are not on the peer's disk, as far as is known; None unless this node leads."""
     sent_bytes: int = 0
@@ -160,7 +160,7 @@ class LockMetrics:
     held: int = 0
     """Held at this moment."""
     waiting: int = 0
-    """Calls that wait for one."""
+    """Calls that wait for a lock, semaphore, election or timer."""
     lost: int = 0
     """Lost since the start while the code under them ran."""
 
@@ -174,7 +174,7 @@ class ClientMetrics:
     sessions: int = 0
     """Known to the cluster, whichever node they use."""
     calls: int = 0
-    """Their pending calls on this node: proposals, reads, and watches of locks."""
+    """Pending calls of clients on this node: proposals, reads, and watches of locks."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -182,7 +182,7 @@ class GroupMetrics:
     """The groups of one kind on this node: see `Node.groups`."""
 
     kind: str
-    """The kind."""
+    """The kind, as given to `Node.groups`."""
     known: int = 0
     """Groups that this node has a copy of."""
     led: int = 0

@@ -127,10 +127,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         A node needs `id` and `members`, or else `name`, `seeds` and `bootstrap_expect`: `join` describes these three.
 
-        - `id`: this node's key in `members`. Never use it with another data directory, even if the first one is lost.
-        - `members`: the address, "host:port", of every member by its id. The nodes that found a cluster need the same
-          `members`. Later the log has the members, and the addresses given here are tried as well. A new node for an
-          existing cluster lists itself and existing members, and waits until it is added (`add_learner`). Host names
+        - `id`: this node's key in `members`. Never use an id with a second data directory, even if the first is lost.
+        - `members`: the address, "host:port", of every member by its id. The first nodes of a cluster need the same
+          `members`. Later the log records the members, and the addresses given here are tried as well. A new node for
+          an existing cluster lists itself and existing members, and waits until it is added (`add_learner`). Host names
           are resolved again at each reconnect. In a test with one node, port 0 lets the system choose.
         - `data_dir`: a directory for this node only, created if it is missing. None keeps the log in memory, for tests
           and demos: when the node stops, its data is lost. The other members then refuse its id, because it no longer
@@ -145,8 +145,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
           `aioraft.connect("unix:/its/path")`. Processes of the same user can connect, and those of the directory's
           group if the directory has the set-group-ID bit.
         - `metadata`: facts about this node, such as `{"http": "http://10.0.0.1:8080"}`, which `status()` and
-          `members()` return on all nodes. The node replaces its former metadata at the start, and again whenever
-          another node has changed it. With None, only `update_member` changes it. 4 KiB at most.
+          `members()` return on all nodes. The node publishes these facts at its start, and again whenever another
+          node has changed them. With None, only `update_member` changes them. 4 KiB at most.
         - `cluster`: the name of the cluster. Nodes of another cluster are refused.
         """
         super().__init__(config)
@@ -195,7 +195,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._state_machine = Objects(objects or {}, state_machine)
         self._groups = NodeGroups(self)
         if state_machine is not None:
-            claim(state_machine)  # last: after an error in the arguments it can still be used
+            claim(state_machine)  # last, so that the state machine stays usable after a wrong argument
 
     @overload
     @classmethod
@@ -213,7 +213,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         - `name`: the name of this node, such as its pod's. If `data_dir` belongs to a member, the node continues as
           that member. Otherwise it asks the seeds, and the cluster gives it an id, and a vote once it has caught up.
-          The cluster then removes a former member of the same name, whose disk must be lost.
+          The cluster then removes a former member of the same name, assuming that its disk is lost.
         - `seeds`: addresses to ask, the same on all nodes, in the same order. Use names that stay, such as those of
           pods, not addresses that change.
         - `bootstrap_expect`: if there is no cluster yet, the first `bootstrap_expect` seeds form it once they are all
@@ -262,7 +262,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             announce_whole_log(self._id)
 
     async def _find_place(self, bound: socket.socket, seeds: Seeds) -> None:
-        """Find the place of a node with a `name` in its cluster, and start the core there."""
+        """Find the `Place` of a node with a `name`, which is its id and initial members, and start the core with it."""
         place = await self._found_place(seeds)
         try:
             await self._start_core(bound, place)
@@ -354,7 +354,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
            with the longest log, which saves an election timeout. This takes half of `Config.close_timeout` at most, and
            is skipped if no voter can take over.
         3. Pending calls end, if necessary under the next leader. Those that have not ended `Config.close_timeout` after
-           the call of `aclose` raise `NodeClosedError`. Those to groups on other nodes have half of it.
+           the call of `aclose` raise `NodeClosedError`. Calls to groups on other nodes have half that time.
         4. The log is written and closed, and the peers are notified. This waits for an fsync that has begun.
 
         With `close_timeout` = 0 it closes at once. Several tasks may call `aclose`: all calls return when the node is
@@ -412,8 +412,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
     ) -> list[GroupInfo]:
         """Return the groups of the cluster, of all kinds or of one, for dashboards and operators.
 
-        They are read from this node, so this works without a majority. It knows the leader, size and rate of the groups
-        of which it has a copy. `aioraft groups` also asks the other nodes.
+        The list is read from this node, so it needs no majority. The node knows the leader, size and rate only of the
+        groups of which it has a copy. `aioraft groups` also asks the other nodes.
 
         `search`: only groups with this text in their names. `order`: "name", or "size" or "rate" for the largest or
         busiest groups first. `limit`: the largest number of groups.

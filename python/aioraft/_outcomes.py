@@ -38,7 +38,7 @@ _LOCAL: Final = (OSError, MemoryError, RecursionError, BaseExceptionGroup)
 """Errors of the node's process. If a client raised them as they are, they would look like errors of its own process."""
 
 
-# On a node. These functions raise no Exception, but encode it for the client
+# On a node. These functions do not raise: they encode any Exception for the client
 
 
 def of_result(value: object) -> bytes:
@@ -71,7 +71,7 @@ def too_long(found: int, most: int) -> bytes:
 
 
 def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes:
-    """Answer a question to the state machine, or to its replicated objects, and encode the answer."""
+    """Run a client's query, `question`, on the state machine or on its replicated objects, and encode the answer."""
     try:
         if kind == APPLICATION:
             return of_result(machine.query(question))

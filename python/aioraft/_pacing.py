@@ -1,4 +1,5 @@
-"""Paces calls: they work in slices, pause if they keep failing, and end when cancelled or timed out.
+"""Helpers for sharing an event loop: `paced_call` pauses calls that keep failing, `Slices` spreads many jobs over turns
+of the loop, `Body` cancels the body of an `async with`, and `Deadline` is a timeout that several calls share.
 
 Programs often retry at once, whatever the error: `while True: try: ... except Exception: pass`. A stopped node refuses
 calls without waiting, so such a loop would never return control to the event loop. Therefore, once the calls of a task
@@ -42,7 +43,7 @@ _log: Final = logging.getLogger("aioraft.locks")
 class Body:
     """The body of an `async with`, which can be cancelled as `asyncio.timeout` cancels one.
 
-    The `async with` ends such a cancellation. A cancellation from elsewhere passes through.
+    The `async with` catches such a cancellation: see `leave`. A cancellation from elsewhere passes through.
     """
 
     def __init__(self, what: str) -> None:
@@ -70,11 +71,11 @@ class Body:
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether `cancel` has cancelled it. May be read from any thread."""
+        """Whether `cancel` has cancelled the body. May be read from any thread."""
         return self._is_cancelled
 
     def cancel(self, reason: str) -> None:
-        """Cancel it in the next turn of the event loop, unless it has ended by then. May be called from inside it."""
+        """Cancel the body in the next turn of the event loop, unless it has ended by then. The body may call this."""
         # Not at once: a task that cancels itself is cancelled at its next await, which may come after the body.
         self._task.get_loop().call_soon(self._cancel, reason)
 
@@ -105,7 +106,7 @@ class Body:
             self._cancel(reason)
 
     def leave(self, kind: type[BaseException] | None) -> bool:
-        """End it; return whether the cancellation by `cancel`, and no other one, has ended it."""
+        """Mark the body as ended; return whether the cancellation by `cancel`, and no other one, has ended it."""
         self._has_ended = True
         if not self._is_cancelled:
             return False
@@ -117,7 +118,7 @@ def _awaited_in_wait_for(task: asyncio.Task[Any]) -> asyncio.Future[Any] | None:
     """Return the future for which a task waits in `asyncio.wait_for`, if that can lose the task's cancellation.
 
     In Python 3.11, `wait_for` returns the result and drops the cancellation if the future is done when the task runs.
-    Then work under a lost lock would go on. An async generator hides what it awaits.
+    Then work under a lost lock would go on. A `wait_for` inside an async generator cannot be found.
     """
     if sys.version_info >= (3, 12):
         return None
@@ -149,7 +150,7 @@ _REFUSED_ITERATORS_PER_TURN: Final = 100
 async def pause_after_refusals() -> None:
     """Pause before a call raises, if calls of this task have failed too often within this turn of the event loop.
 
-    A single error, or one after a wait, is raised without a pause: calls that a closing node ends must end before it.
+    A single error, or one after a wait, is raised without a pause: pending calls must fail before `aclose` returns.
     """
     if _refusals_in_turn() > _REFUSALS_PER_TURN:
         await asyncio.sleep(_PAUSE_S)
@@ -204,10 +205,10 @@ _refusals: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[object, int]] = We
 
 
 def paced_iterator(make: Callable[P, R]) -> Callable[P, R]:
-    """Return `make`, a method that returns an iterator or raises, so that it does not fail for ever without a pause.
+    """Decorate `make`, a method that returns an iterator or raises, so that retrying it cannot block the event loop.
 
-    After too many failures within one turn of the event loop it returns an iterator that pauses and raises at its first
-    step.
+    After too many failures within one turn of the loop, the method does not raise. It returns an iterator that pauses
+    and raises at its first step.
     """
 
     @functools.wraps(make)

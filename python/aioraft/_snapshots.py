@@ -33,8 +33,8 @@ SnapshotData: TypeAlias = Chunk | Iterable[Chunk] | Callable[[], Chunk | Iterabl
 thread."""
 
 _SLICE_S = 0.001
-"""How long an iterable is read before other tasks run, unless one chunk takes longer. This also holds in a thread,
-which has the GIL meanwhile."""
+"""How long an iterable is read before other tasks run, unless one chunk takes longer. A serialising thread works in
+such slices too, because it holds the GIL."""
 
 _PAUSE_S = 0.0001
 """How long a serialising thread sleeps after each slice, which releases the GIL long enough for the event loop's thread
@@ -53,7 +53,7 @@ _log = logging.getLogger("aioraft.snapshot")
 
 
 def take(core: Core, machine: StateMachine[Any], capture: Capture) -> None:
-    """Call `snapshot` of `machine`, and write the result to `capture`. Raises only what ends the program."""
+    """Call `snapshot` of `machine`, and write the result to `capture`. Raises only the exceptions of `_PASSED_ON`."""
     loop = asyncio.get_running_loop()
     try:
         returned: Any = machine.snapshot()
@@ -119,7 +119,7 @@ def _start_thread(capture: Capture, serialise: Callable[[], object]) -> None:
 
 
 def _serialise(capture: Capture, serialise: Callable[[], object]) -> None:
-    """Call `serialise`, and write the result to `capture` until that has ended. Runs in a thread."""
+    """Call `serialise`, and write the result to `capture`. Stops early if the capture is over. Runs in a thread."""
     try:
         returned: Any = serialise()
         if _is(returned, *_CHUNK):

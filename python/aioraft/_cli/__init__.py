@@ -1,8 +1,8 @@
 """The command line tool `aioraft`, which looks after data directories and clusters.
 
-Each command is one of the `COMMANDS` of a module, which is imported when that command is called. `_command` has what
-all commands share, such as how they connect to a cluster. `_serve` reads the settings of `aioraft serve`, and imports
-`_serve_node`, the process with its HTTP routes, only when it runs.
+Each module lists its commands in `COMMANDS`, and is imported when one of them is called. `_MODULES` says which module
+has which command. `_command` also has what all commands share, such as how they connect to a cluster. `_serve` reads
+the settings of `aioraft serve`; `_serve_node` has its process and HTTP routes, and is imported only to run a node.
 
 A command writes its result to standard output, as a table or, with `--json`, for scripts. If it fails, it raises a
 `CommandError`: one sentence for standard error, and an exit status that says what kind of error it is.
@@ -58,7 +58,7 @@ def run() -> NoReturn:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     _open_streams()
-    # Warnings are about an argument here, so the default text with a line of Python code would not help.
+    # Warnings are about command-line arguments here, so the default format, with a line of Python code, would not help.
     warnings.showwarning = _show_warning
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # a path may have characters that the terminal cannot show

@@ -1,7 +1,7 @@
 """`aioraft bench`: measures a cluster with the user's configuration, on the user's disk.
 
-Each node is a process of its own, which runs `run_node`. Its argument is JSON, and it exchanges lines of JSON with its
-parent. It ends when its standard input is closed, so also when the parent is killed.
+Each node is a child process, which runs `run_node`. The child gets its settings as JSON in its argument, and exchanges
+lines of JSON with the parent. It ends when its standard input is closed, so also when the parent is killed.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 __all__ = ["COMMANDS", "run_node"]
 
 
-_BAR = 40
+_BAR_WIDTH = 40
 
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -81,7 +81,7 @@ def _parts(report: BenchReport) -> Iterator[tuple[str, list[str]]]:
 
 def _bars(histogram: list[tuple[float, int]]) -> Iterator[str]:
     most = max(count for _, count in histogram)
-    rows = [(f"up to {bound:.2f} ms", count, "#" * round(count / most * _BAR)) for bound, count in histogram]
+    rows = [(f"up to {bound:.2f} ms", count, "#" * round(count / most * _BAR_WIDTH)) for bound, count in histogram]
     yield from columns(rows)
 
 
@@ -93,7 +93,7 @@ _Said: TypeAlias = asyncio.Queue[tuple[int, dict[str, Any] | str]]
 _START_S = 60.0
 _GRACE_S = 60.0
 _DISK_S = 1.0
-_LAST_WORDS = 500
+_LAST_OUTPUT_CHARACTERS = 500
 
 
 def measure(arguments: argparse.Namespace) -> BenchReport:
@@ -212,7 +212,7 @@ async def _deadline(seconds: float, what: str) -> AsyncGenerator[None]:
 
 
 class _NodeProcess:
-    """The process of a node, and a task that passes its messages on."""
+    """The process of a node, and a task that puts the lines of its output into the queue `said`."""
 
     def __init__(
         self, number: int, members: dict[int, str], folder: pathlib.Path, config: str | None, said: _Said
@@ -252,7 +252,7 @@ class _NodeProcess:
     async def _listen(self) -> None:
         async for line in cast("asyncio.StreamReader", self._process.stdout):
             self._said.put_nowait((self._number, json.loads(line)))
-        words = self._log.read_text(errors="replace").strip()[-_LAST_WORDS:]
+        words = self._log.read_text(errors="replace").strip()[-_LAST_OUTPUT_CHARACTERS:]
         self._said.put_nowait((self._number, words or "it did not say why"))
 
 
@@ -368,7 +368,7 @@ def _say(**message: Any) -> None:
 def load_config(name: str | None) -> aioraft.Config:
     """Import the Config `MODULE:NAME`, also from the current directory. Without a name, return the default Config.
 
-    It is used without its TLS, because the certificates are for the hosts of other nodes.
+    The result has no `tls`, because the user's certificates name other hosts than 127.0.0.1.
     """
     if name is None:
         return aioraft.Config()

@@ -116,7 +116,7 @@ class Subcommand:
     add_arguments: Callable[[argparse.ArgumentParser], None]
     """Adds the arguments to a parser."""
     run: Callable[[argparse.Namespace], int]
-    """Runs the command. Returns an `ExitStatus`, or that of a program that it has run. Raises CommandError."""
+    """Runs the command. Returns an `ExitStatus`, or the exit status of a program that it ran. Raises CommandError."""
 
 
 def count(text: str) -> int:
@@ -180,7 +180,7 @@ class _Help(argparse.RawDescriptionHelpFormatter):
 
 
 class Parser(argparse.ArgumentParser):
-    """Parses the command line. Its errors suggest the nearest known name, and never contain the text of a key."""
+    """Parses the command line. Its errors suggest the nearest known name, and never show a private key."""
 
     typed: Sequence[str] = ()
     """The arguments that are being parsed."""
@@ -289,7 +289,7 @@ class _Extend(argparse.Action):
 
 
 def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, addresses: Callable[[str], list[str]]) -> None:
-    """Add the options for the nodes, the cluster and TLS, whose certificate must name `role`."""
+    """Add the options for the nodes, the cluster and TLS. `role` is the role that the TLS certificate must name."""
     nodes = os.environ.get("AIORAFT_NODE") or None
     parser.add_argument(
         "--node",
@@ -502,7 +502,7 @@ async def connected(arguments: argparse.Namespace, config: Config, seconds: floa
 
 
 def add_group_argument(parser: argparse.ArgumentParser) -> None:
-    """Add the option with which a command is for a group. The core's methods take its value as their `group`."""
+    """Add `--group`, which applies a command to one group. The core's methods take its value as their `group`."""
     parser.add_argument(
         "--group", metavar="KIND/NAME", type=_group, help="do it for this group, not for the cluster's own log"
     )
@@ -530,7 +530,7 @@ def _completion_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _print_completion(arguments: argparse.Namespace) -> ExitStatus:
-    from . import commands  # it has this command, too
+    from . import commands  # not at the top: the package imports this module
 
     found: dict[str, tuple[str, list[argparse.Action]]] = {}
     for command in commands():

@@ -1,8 +1,9 @@
 """The content of ready-made replicated objects as JSON: `aioraft get`, `put`, `delete` and `watch` for keys, `export`
 and `import` for whole objects, one line for each value.
 
-A value that JSON does not have becomes an object with one key that begins with `$`: `{"$bytes": "aGk="}`, `{"$float":
-"nan"}`, `{"$time": "2026-01-31T12:00:00+00:00"}`, and `{"$dict": [[key, value], ...]}` if not all keys are strings.
+A value that JSON cannot express becomes an object with one key that begins with `$`: `{"$bytes": "aGk="}`,
+`{"$float": "nan"}`, `{"$time": "2026-01-31T12:00:00+00:00"}`. A dict becomes `{"$dict": [[key, value], ...]}` if one of
+its keys is not a string, or begins with `$`.
 """
 
 from __future__ import annotations
@@ -299,7 +300,7 @@ class _FoundObjects:
     """The objects in a backup."""
 
     def __init__(self, chunks: Iterator[bytes], who_has: str) -> None:
-        """Raises `CommandError` if there are none. `who_has` begins its message."""
+        """Raises `CommandError` if the backup has no replicated objects; its message begins with `who_has`."""
         from aioraft.objects._objects import _BEGINNING
         from aioraft.objects._values import decoder
 
@@ -423,7 +424,7 @@ _TAKES: Final = {
     "Queue": ("value", "priority?", "delay?"),
     "Set": ("value",),
 }
-"""The keys in a line, by the class of its object; those with ? may be missing."""
+"""The JSON keys of a line, by the class of its object. Keys that end with ? are optional."""
 
 
 def _import_arguments(parser: argparse.ArgumentParser) -> None:
@@ -456,7 +457,7 @@ class _Line:
             self.given = {key: from_json(value) for key, value in record.items()}
             self.key = hashable(self.given.get("key"))
             self.is_alone = self.kind == "Queue" or "ttl" in self.given or not _has_hash(self.key)
-            """Whether it needs a command of its own."""
+            """Whether this line needs a command of its own, because it cannot be batched with others."""
             self.characters = len(json.dumps(record))
         except (ValueError, TypeError) as error:
             raise LineError(number, error) from error
@@ -562,7 +563,7 @@ def _together(lines: list[_Line]) -> Iterator[list[_Line]]:
     for line in lines:
         is_full = len(batch) >= _LINES_TOGETHER or characters + line.characters > _CHARACTERS_TOGETHER
         is_other = line.is_alone or (batch and (batch[-1].is_alone or line.object != batch[-1].object))
-        # To Python 1, 1.0 and True are the same key, and to a Map different ones.
+        # A batch becomes a dict, in which 1, 1.0 and True would be one key. In a Map they are three.
         if batch and (is_full or is_other or (line.kind == "Map" and line.key in keys)):
             yield batch
             batch, characters = [], 0
@@ -635,10 +636,10 @@ def to_json(value: Any) -> Any:
 
 
 def from_json(value: Any, *, typed: bool = False) -> Any:
-    """Reverse `to_json`, but return lists for tuples. Raises ValueError for what it never returns.
+    """Reverse `to_json`, but return lists for tuples. Raises ValueError for JSON that `to_json` never returns.
 
-    In values that people have `typed`, an object such as `{"$ref": "a"}`, which is none of the forms, is an ordinary
-    dict.
+    `typed`: a user has typed the value. Then an object such as `{"$ref": "a"}`, whose key is not in `_FORMS`, is an
+    ordinary dict.
     """
     if isinstance(value, list):
         return [from_json(item, typed=typed) for item in cast("list[object]", value)]

@@ -1,5 +1,5 @@
-"""Commands for data directories: `aioraft inspect` shows one; `recover`, `backup` and `restore` continue a lost cluster
-from one, or from a backup.
+"""Commands for data directories: `aioraft inspect` shows one, and `recover` continues a lost cluster from one. `backup`
+saves a cluster's state to a file, from which `restore` makes the first data directory of a new cluster.
 
 With `inspect --json`, later versions may print more keys; existing ones keep their names and meaning.
 """
@@ -103,7 +103,7 @@ def _entries(group: StoredGroup) -> int:
 
 
 _LISTED_MAX: Final = 20
-"""More groups than this are only counted."""
+"""If there are more groups than this, the report counts them by kind, and does not list them."""
 
 
 def _groups(groups: list[StoredGroup]) -> Iterator[tuple[object, ...]]:
@@ -246,13 +246,13 @@ class StoredPeer(TypedDict):
     id: int
     identity: str
     boot: int
-    """The number of its last start that this node has admitted."""
+    """The number of the peer's last start from which this node has accepted a connection."""
     term: int
-    """The highest term in its messages."""
+    """The highest term in the peer's messages."""
     voted_term: int
-    """The last term in which it voted for this node."""
+    """The last term in which the peer voted for this node."""
     index: int
-    """Its disk contains everything that was committed up to this index."""
+    """The peer's disk contains everything that was committed up to this index."""
 
 
 class StoredNode(TypedDict):
@@ -261,7 +261,7 @@ class StoredNode(TypedDict):
     id: int
     cluster: str
     identity: str
-    """The identity of the directory, drawn when it was created: 32 hexadecimal digits."""
+    """The identity of the directory, chosen at random when it was created: 32 hexadecimal digits."""
     boot: int
     """How many times the node has been started."""
     stage: Literal["unformed", "prepared", "formed"]
@@ -359,8 +359,8 @@ class Membership(TypedDict):
     snapshot: StoredMembers | None
     """The voters and learners as of the snapshot that the log names."""
     committed: StoredMembers | None
-    """The same as of the last entry that is known here to be committed; None if a node could not continue from the
-    log."""
+    """The voters and learners as of the last entry that is known here to be committed; None if a node could not start
+    from this log."""
     members: list[StoredMember] | None
     """All members as of the same entry."""
     retired: list[tuple[int, int]] | None
@@ -376,7 +376,7 @@ class Session(TypedDict):
     boot: int
     """The number of the node's start whose commands are applied."""
     floor: int
-    """The lowest sequence number that is not skipped."""
+    """Commands with a lower sequence number are skipped."""
     applied_ahead: int
     """How many commands were applied from `floor` on."""
 
@@ -400,10 +400,10 @@ class Snapshot(TypedDict):
 
 
 class Guard(TypedDict):
-    """The tail guard: a file that says how much must be found when the log is opened."""
+    """The tail guard: a file that records how much of the log was synced, to distinguish a torn end from lost data."""
 
     period_ms: int
-    """How often it is written while the log is written to, if the disk is fast."""
+    """The interval between updates of the guard while the log grows, if the disk is fast."""
     durable_batch: int
     """The last batch of writes that is known to be durable. Damage after it is taken for an unfinished write."""
     found_batch: int | None
@@ -416,9 +416,9 @@ class Report(TypedDict):
     data_dir: str
     format: int | None
     locked: bool
-    """Whether a running node has it open. Then the report shows some moment of the recent past."""
+    """Whether a running node has the directory open. Then the report shows some moment of the recent past."""
     damage: list[str]
-    """Why a node would not continue from the directory, in the words of its errors. It would report the first one."""
+    """The errors for which a node would not start from the directory. The node would report the first one."""
     node: StoredNode | None
     group: StoredGroup | None
     """The group that `--group` names. Then `hard_state` and everything after it, except for `guard`, are this group's;
@@ -441,7 +441,7 @@ class Backup(TypedDict):
 
     file: str
     index: int
-    """The index of the last entry in it, of the cluster's own log."""
+    """The index of the last entry of the cluster's own log that the backup includes."""
     bytes: int
     checksum: str
     """CRC-32: 8 hexadecimal digits."""

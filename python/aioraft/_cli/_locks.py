@@ -57,9 +57,9 @@ if TYPE_CHECKING:
 __all__ = ["COMMANDS"]
 
 _NOTE_MAX = 200
-"""Characters of the default note: the path of a program may be long."""
+"""The most characters in the default note, which contains the path of a program."""
 
-_TO_END = 0.08
+_GRACE_OF_TTL = 0.08
 """How long a command may take to end when its lock is lost, as a share of the time to live. After that, another machine
 may have the lock."""
 
@@ -159,7 +159,7 @@ def _signals(under: Under) -> Generator[asyncio.Future[int]]:
 
 async def _work(kind: str, arguments: argparse.Namespace, config: Config, under: Under) -> int:
     async with connected(arguments, config) as client:
-        # For an election this is enough, too: it is a lock of another kind, whose holder everyone can watch.
+        # `Lock` serves for elections, too: an election is a lock of another kind, whose holder others can watch.
         lock = Lock(
             client._claims,
             kind,
@@ -174,7 +174,7 @@ async def _work(kind: str, arguments: argparse.Namespace, config: Config, under:
             try:
                 return await under.wait()
             except asyncio.CancelledError:
-                await under.end(arguments.ttl * _TO_END)
+                await under.end(arguments.ttl * _GRACE_OF_TTL)
                 raise
 
 
@@ -199,7 +199,8 @@ _NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # as shells have them
 
 
 class Under:
-    """A child process that becomes `command` at `begin`, and ends by itself if this process ends before.
+    """Runs `command` under a lock. The child process is forked at once, and executes `command` at `begin`. It ends by
+    itself if this process ends first.
 
     Create it while this process has one thread only. Without a terminal the command gets a process group, so that
     everything that a script has started ends with it.
@@ -253,8 +254,9 @@ class Under:
             self.send(signal.SIGKILL)  # processes that it has started may still run
 
     def send(self, number: signal.Signals, *, from_terminal: bool = False) -> None:
-        """Send a signal to the command. One from the terminal has reached it already if it is in the same process
-        group.
+        """Send a signal to the command.
+
+        A signal `from_terminal` is not sent again to a command in our process group, which has received it already.
         """
         if not self.has_begun or (from_terminal and not self._has_group):
             return
@@ -308,7 +310,7 @@ def _become(command: list[str], reading: int, *, has_group: bool) -> NoReturn:
 # How a process learns of the end of another one, on Linux and on macOS
 
 needs_guard = sys.platform != "linux"
-"""Whether a `OrphanGuard` is needed, because `end_with_parent` does nothing here."""
+"""Whether an `OrphanGuard` is needed, because `end_with_parent` does nothing here."""
 
 _PR_SET_PDEATHSIG = 1
 
@@ -349,9 +351,9 @@ def end_with_parent() -> None:
 
 
 class OrphanGuard:
-    """A process that sends SIGTERM to the process `guarded` if this one ends without having called `close`.
+    """A process that sends SIGTERM to the process `guarded` if their parent ends without having called `close`.
 
-    Create it while this process has one thread only.
+    Create it while the parent has only one thread.
     """
 
     def __init__(self, guarded: int, *, not_kept: int) -> None:
@@ -384,7 +386,7 @@ def _stand_guard(guarded: int, reading: int, not_kept: tuple[int, ...]) -> None:
 
 
 HOLDERS = 5000
-"""How many holders to ask for: more than an answer has room for."""
+"""How many holders to ask a node for. More than fit into one answer, so the node sends as many as it can."""
 
 
 def _listing_arguments(parser: argparse.ArgumentParser) -> None:
@@ -419,7 +421,7 @@ def _show_locks(arguments: argparse.Namespace) -> ExitStatus:
 
 
 def holders(arguments: argparse.Namespace, name: str) -> tuple[list[LockHolder], bool]:
-    """Return who holds the lock `name`, or all locks if that is empty, and whether there may be more of them."""
+    """Return the holders of the lock `name`, or of all locks if `name` is empty, and whether the list was cut."""
     group: tuple[str, str] | None = arguments.group
     rows, is_cut = ask(arguments, lambda client, timeout: client.locks(HOLDERS, name, timeout, group), changes=False)
     return [holder_from_core(row) for row in rows], is_cut
@@ -484,7 +486,7 @@ class ListedClient(TypedDict):
     idle_s: float | None
     """How long ago it sent its last command or query. Renewals of its locks do not count."""
     heard_s: float | None
-    """How long ago a node last reported this client, by the cluster's time; None from a node of an older version."""
+    """How long ago the client's session was last renewed, in replicated time; None from a node of an older version."""
 
 
 class _FoundClients(NamedTuple):

@@ -259,7 +259,7 @@ class Member(TypedDict):
     votes: bool
     """Whether it votes; otherwise it is a learner."""
     connected: bool
-    """Whether the node that was asked has a connection to it, or is this member."""
+    """Whether the node that was asked is connected to this member. True for that node itself."""
     identity: str | None
     """The identity of its data directory: 32 hexadecimal digits; None until it has connected."""
     metadata: dict[str, str]
@@ -315,7 +315,7 @@ def _state(address: str, number: int, earlier: Member | None) -> str:
 
 
 def _earlier(arguments: argparse.Namespace) -> Member | None:
-    """Return the member if it was added before. Raises CommandError if its id or its address belongs to another one."""
+    """Return the member if it was added before. Raises CommandError if another member has its id or its address."""
     found = cast("Members", ask(arguments, lambda client, timeout: client.members(timeout), changes=False))
     for it in found["members"]:
         if it["id"] == arguments.id:
@@ -441,7 +441,7 @@ def _copies_on(client: _core.AdminClient, timeout: float) -> list[tuple[str, str
 def _of_groups(
     client: _core.AdminClient, groups: list[tuple[str, str]], timeout: float
 ) -> Iterator[tuple[str, AdminError] | None]:
-    """Have the node take a snapshot of each group. Yield the name and the error of those that failed, else None."""
+    """Have the node take a snapshot of each group. Yield for each None, or its name and error if it failed."""
     from concurrent.futures import ThreadPoolExecutor  # most commands do not need it
 
     def take(group: tuple[str, str]) -> tuple[str, AdminError] | None:
@@ -525,7 +525,7 @@ def _ask_others(
 
 
 def _merged(answers: Sequence[_FoundGroups]) -> list[GroupInfo]:
-    """Return the groups that the first node knows, each with what the first node with a copy says of it."""
+    """Return the groups of the first answer. Each has the figures from the first node that has a copy of it."""
     found = {row[0]: group_info_from_core(row, answers[0].node) for row in answers[0].rows}
     for answer in answers[1:]:
         for row in answer.rows:

@@ -160,7 +160,7 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "tls": _fields(aioraft.TLS),
     "config": tuple(name for name in _fields(aioraft.Config) if name != "tls"),
 }
-"""The keys that each section of the file may have, except `objects`: there users choose the names."""
+"""The keys that each section of the file may have. The section `objects` is left out: users choose its keys."""
 
 _ALL: Final = (*SECTIONS, "objects")
 
@@ -228,7 +228,7 @@ def with_names_of_the_file(error: Exception | str) -> str:
 
 
 def _parse(text: str) -> dict[str, dict[str, Any]]:
-    """Return the settings of each section. An unknown name is refused, with a similar one that exists."""
+    """Return the settings of each section. The error for an unknown name suggests a similar, known one."""
     try:
         found = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

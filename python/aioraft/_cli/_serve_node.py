@@ -44,7 +44,7 @@ ADMIN: Final = "/raft/"
 _OBJECTS: Final = web.AppKey("objects", Mapping[str, Replicated])
 
 _KEPT: Final = ("Allow", "Retry-After", "WWW-Authenticate")
-"""Headers for programs, which an error response keeps."""
+"""Headers that are copied when an error response is rewritten, because clients act on them."""
 
 
 def make_app(
@@ -92,8 +92,8 @@ def _demand(token: str) -> Any:
 
 @web.middleware
 async def _refuse_other_names(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Refuse requests for other names than this machine's: pages of other sites could use a DNS name that leads here
-    (DNS rebinding).
+    """Refuse requests whose host is not localhost or a loopback address: pages of other sites could use a DNS name that
+    leads here (DNS rebinding).
     """
     host = request.url.host or ""
     if host != "localhost" and not is_loopback(host):
@@ -103,7 +103,7 @@ async def _refuse_other_names(request: web.Request, handler: Handler) -> web.Str
 
 @web.middleware
 async def _refuse_other_pages(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Refuse changes by pages of other sites: browsers send some requests for them without asking this server first."""
+    """Refuse changes by pages of other sites: browsers send some cross-origin requests without a CORS preflight."""
     origin = request.headers.get("Origin")
     if request.method not in ("GET", "HEAD") and origin not in (None, f"{request.scheme}://{request.host}"):
         raise web.HTTPForbidden(text=f"a page of {origin} may change nothing here: set http.token, and send it")
@@ -119,7 +119,7 @@ async def _explain(request: web.Request, handler: Handler) -> web.StreamResponse
         return _refusal(request, 413, error)
     except aioraft.ApplyError as error:
         return _refusal(request, 409, error.__cause__ or error, error.outcome)
-    except aioraft.OutcomeUnknownError as error:  # whose message advises to use the `key` of a proposal
+    except aioraft.OutcomeUnknownError as error:  # its own message recommends `key`, which HTTP does not offer
         text = "not done in time, but it may be done now or later: repeat only what may happen twice"
         return _refusal(request, 504, text, error.outcome)
     except aioraft.RaftError as error:
@@ -169,7 +169,7 @@ DRAIN_S = 5.0
 """How long requests in progress may take when the process is to end. Then the node closes, within its
 `close_timeout`."""
 _HAND_OVER_S = 2.0
-"""How long the process accepts new requests while it transfers leadership. The node tries again when it closes."""
+"""How long the process accepts new requests while it transfers leadership. Closing retries the transfer."""
 _LAST_ANSWERS_S = 1.0
 """How long clients may take to read the last answers, after the node has closed."""
 
@@ -194,7 +194,7 @@ def run(path: str | None, *, id: int | None, name: str | None) -> None:
             node = aioraft.Node[Never](**settings.node, objects=objects, metadata=metadata, config=settings.config)
     except aioraft.ConfigError as error:
         raise CommandError(f"{source}: {with_names_of_the_file(error)}", ExitStatus.USAGE) from error
-    signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # a command ends when its reader has gone, but a server does not
+    signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # other commands end at a closed pipe; a server must not
     logging.basicConfig(level=settings.log.level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     for warning in caught:
         _log.warning("%s: %s", source, with_names_of_the_file(warning.message))
@@ -222,7 +222,7 @@ async def _serve(node: aioraft.Node[Never], app: web.Application, http: Http) ->
     """Run until a signal ends it. Raises `RaftError` if the node cannot start, or stops by itself."""
     ended = _first_signal()
     # HTTP starts first, because a node may have to wait for others when it starts, and its status can be read
-    # meanwhile. It also ends first: the node closes when no request needs it any more, or after `DRAIN_S`.
+    # meanwhile. HTTP also ends first: the node closes when no request needs it any more, or after `DRAIN_S`.
     async with contextlib.aclosing(node), _served(node, app, http) as url:
         _notify_systemd("READY=1")
         running = asyncio.create_task(_live(node, http.url or url))
@@ -476,7 +476,7 @@ def object_routes(objects: Mapping[str, Replicated]) -> web.RouteTableDef:
 
 
 def what_objects_have(objects: Mapping[str, Replicated], path: str) -> str | None:
-    """Return which calls there are instead of one that has no route; None if the path is not that of an object."""
+    """Return a hint for a `path` without a route: which objects or methods exist. None unless it is below /objects."""
     root, _, rest = path.strip("/").partition("/")
     if root != "objects" or not rest:
         return None
@@ -566,7 +566,7 @@ def _is_too_large(arguments: dict[str, Any]) -> bool:
 
 
 def _encoded(result: Any) -> bytes:
-    """Encode a result, whose command is applied already. What JSON lacks is written as in `aioraft export`."""
+    """Encode a result, whose command is applied already. Values that JSON lacks are written as by `to_json`."""
     try:
         return msgspec.json.encode(result)
     except (TypeError, ValueError, OverflowError):

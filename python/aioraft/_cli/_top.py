@@ -60,8 +60,8 @@ COMMANDS = (_TOP,)
 # Polling all nodes, and combining their answers
 
 INTERVAL_S: Final = 1.0
-_TURNED_AWAY_REST_S: Final = 30.0
-"""The pause after a node has refused commands from here: it logs each attempt."""
+_TURNED_AWAY_PAUSE_S: Final = 30.0
+"""The pause after a node has refused commands from this machine. It is long, because the node logs each attempt."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ class Watched:
 
 
 class Watches:
-    """Polls all nodes that the user has named, and the members that they name."""
+    """Polls the nodes that the user has named, and the other members that these nodes report."""
 
     def __init__(self, connect: Callable[[str], AdminClient], addresses: Iterable[str], *, timeout_s: float) -> None:
         """`connect` returns a client for the node at an address."""
@@ -110,8 +110,9 @@ class Watches:
         return list(self._found.values())
 
     def wait(self, *, all_twice: bool) -> None:
-        """Wait until one node has answered, or all have answered twice, which gives rates. Unreachable nodes do not
-        count.
+        """Wait until one node has answered. With `all_twice`, wait until all have answered twice, which gives rates.
+
+        Unreachable nodes do not count.
         """
         wanted = 2 if all_twice else 1
         while True:
@@ -132,7 +133,7 @@ class Watches:
         while True:
             node = self._found[address] = self._poll(client, self._found[address])
             self._news.set()
-            time.sleep(_TURNED_AWAY_REST_S if node.is_turned_away else INTERVAL_S)
+            time.sleep(_TURNED_AWAY_PAUSE_S if node.is_turned_away else INTERVAL_S)
 
     def _poll(self, client: AdminClient, before: Watched) -> Watched:
         at = time.monotonic()
@@ -161,7 +162,7 @@ class Row:
     """None until a node has reported the id of the node at this address."""
     address: str
     runs: bool = True
-    """Whether it answers or, if it never has, whether another node is connected to it."""
+    """Whether the node answers. If it has never answered: whether another node is connected to it."""
     role: str = ""
     term: int | None = None
     commit: int | None = None
@@ -193,7 +194,7 @@ class Overview:
     """How many groups there are beside the cluster's own log."""
     groups_leaderless: int = 0
     groups_failed: dict[int, int] = dataclasses.field(default_factory=dict[int, int])
-    """How many groups have a failed state, by the ids of the nodes."""
+    """For each node's id, the number of groups whose state has failed on that node."""
     rows: tuple[Row, ...]
 
 
@@ -343,7 +344,7 @@ def _missing(number: int, leader: NodeStatus) -> int | None:
     return None if matched is None else max(0, leader["last_index"] - matched)
 
 
-# The screen: it fits into a terminal of any width, and is shown until a key is pressed
+# The screen: it fits into a terminal of any width, and is shown until the user quits
 
 _STYLES: Final[dict[Mood, str]] = {"good": "", "fair": "yellow", "bad": "bold red"}
 _BARS: Final = "▁▂▃▄▅▆▇█"
@@ -355,8 +356,9 @@ _ENDS: Final = ("q", "\x1b", "\x03", "")
 
 
 def show(watches: Watches, *, once: bool) -> ExitStatus:
-    """Show the nodes until a key is pressed, or once without a terminal. Raises CommandError if none answers at
-    first.
+    """Show the nodes until the user quits. With `once`, or without a terminal, print them once.
+
+    Raises CommandError if no node answers at the start.
     """
     from rich.console import Console  # comes with an extra
     from rich.live import Live

@@ -1,8 +1,9 @@
 """`aioraft-patroni` and the like: Patroni's own commands, with aioraft as their store for the section `raft:`.
 
-docs/patroni.md says how to use them. Patroni imports the module `patroni.dcs.raft`, which these commands replace by
-`raft`, a client of the Raft cluster. This machine's node runs in a process of its own: `_node` has its program,
-settings and replicated keys, and keeps it running. `_password` derives certificates from the password in the section.
+docs/patroni.md says how to use them. Patroni imports the module `patroni.dcs.raft`; these commands replace it by this
+package's module `raft`, a client of the Raft cluster. This machine's node runs in a process of its own. `_node` has the
+node's program, settings and replicated keys, and restarts the process. `_password` derives certificates from the
+password in the section.
 """
 
 from __future__ import annotations

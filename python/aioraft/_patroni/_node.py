@@ -1,10 +1,10 @@
 """This machine's node of the Raft cluster for Patroni: its replicated `Keys`, its `Settings`, its program, and
-`Companion`, which runs that.
+`Companion`, which runs the program.
 
 The program is this module, in a process of its own: a node whose disk was full, or failed, can continue only in a new
 process, and Patroni must not end for that, because it would stop PostgreSQL. `Companion` is in Patroni's process, and
-restarts the node's process when it ends. The node's process reads its settings from standard input, and ends when this
-is closed.
+restarts the node's process when it ends. The node's process reads its settings from standard input, and ends when that
+pipe is closed.
 """
 
 from __future__ import annotations
@@ -105,8 +105,8 @@ class Keys(Dict[Key]):
     def renew(self, key: str, name: str, ttl: float) -> bool:
         """Let `name` keep a lock for `ttl` seconds from now; return whether it still has it.
 
-        If the lock has expired, `name` gets it again, unless someone else has had it since, and may have changed what
-        the lock protects.
+        If the lock has expired, `name` gets it again, unless another member has held it since: that member may have
+        changed what the lock protects.
         """
         found = self._items.get(key)
         if found is None:

@@ -8,8 +8,8 @@ writes only while the key `leader` contains the member's name, and:
 2. The key expires `ttl` seconds after the last renewal was applied, in replicated time, which stops while there is no
    majority. So it may expire later than its holder expects, never sooner.
 3. So the holder has the key for `ttl` seconds from when it *sent* the last successful renewal, however late the answer
-   came. `_DEMOTION_S` before that ends, this module ends whatever Patroni's loop waits for here: each call (`_call`),
-   and the sleep between cycles (`watch`).
+   came. `_DEMOTION_S` before this time is over, Patroni's loop stops waiting in this module: each call (`_call`) times
+   out, and the sleep between cycles (`watch`) ends.
 4. From then on reads and renewals raise `StoreError`, for which Patroni demotes PostgreSQL: see `_demoting`.
 
 With any store, a Patroni process that is suspended until the key has expired, or waits for something else, cannot
@@ -59,8 +59,9 @@ T = TypeVar("T")
 _BRIEF_S: Final = 2.0
 """The timeout of writes that Patroni repeats in its next cycle. They must not delay the renewal of the leader's key."""
 _DEMOTION_S: Final = 2.0
-"""How long Patroni may take to make PostgreSQL refuse writes after a failed read or renewal. It enforces `loop_wait + 2
-* retry_timeout <= ttl` and `retry_timeout >= 3`, so some seconds are left for both after each sleep."""
+"""How long Patroni may take to make PostgreSQL refuse writes after a failed read or renewal. Patroni enforces
+`loop_wait + 2 * retry_timeout <= ttl` and `retry_timeout >= 3`, so after each sleep some seconds are left for the read
+and the renewal."""
 
 _MEMBERS: Final = "members/"
 
@@ -80,7 +81,7 @@ class StoreError(DCSError):  # type: ignore[misc]  # Patroni has no types
 
 
 class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
-    """A client of the Raft cluster, beside this machine's node of it."""
+    """Patroni's store: a client of the Raft cluster. It also runs this machine's node, if the settings name one."""
 
     def __init__(self, config: dict[str, Any], mpp: Any) -> None:
         """`config` is the section `raft:`, with some general settings."""
@@ -88,7 +89,7 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
         self._ttl = int(config.get("ttl") or 30)
         self._timeout_s = float(config.get("retry_timeout") or 10)
         self._held_until = math.inf
-        """When PostgreSQL is demoted unless the leader's key is renewed, by `steady`; infinite without the key."""
+        """The `steady` time at which PostgreSQL is demoted unless the leader's key is renewed; infinite without it."""
         try:
             self.settings = Settings.read(config)
             self._client = sync.connect(
@@ -163,7 +164,7 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
     def _demoting(self) -> Iterator[None]:
         """Let calls succeed again after an error for which Patroni demotes PostgreSQL.
 
-        It does so only in its loop, the main thread. Its REST API reads in other threads, and demotes nothing.
+        Patroni demotes only in its loop, in the main thread. Its REST API reads in other threads, and demotes nothing.
         """
         try:
             yield
@@ -185,7 +186,7 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
         return self._write(self.initialize_path, sysid, exists=not create_new) > 0
 
     def cancel_initialization(self) -> bool:
-        """Give up that claim."""
+        """Give up the claim that `initialize` has made."""
         return self._attempt(self._keys.remove, self.initialize_path, default=False)
 
     def delete_cluster(self) -> bool:
