@@ -131,7 +131,7 @@ pub fn restore(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, R
 /// Returns whether the directory exists. Fails if it is not empty.
 fn check_empty(dir: &Path) -> Result<bool, RestoreError> {
     let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !leaves_missing_folder(dir) => return Ok(false),
         entries => entries.map_err(|error| StorageError::io(dir, "list", error))?,
     };
     for entry in entries {
@@ -141,6 +141,11 @@ fn check_empty(dir: &Path) -> Result<bool, RestoreError> {
         }
     }
     Ok(true)
+}
+
+/// Whether a path has `..` after a folder that does not exist. Once that is created, the path may lead to a directory in use.
+fn leaves_missing_folder(dir: &Path) -> bool {
+    dir.ancestors().any(|part| part.ends_with("..") && !part.exists())
 }
 
 /// Removes what was written before a failure. If files cannot be removed, the next attempt names them and refuses the

@@ -260,6 +260,17 @@ fn what_is_in_the_way_or_wrong_leaves_the_directory_as_it_was() {
 }
 
 #[test]
+fn a_path_through_a_missing_folder_does_not_make_a_directory_new() {
+    let home = tempfile::tempdir().unwrap();
+    let (file, used) = (backup(home.path(), &meta()), home.path().join("used"));
+    fs::create_dir(&used).unwrap();
+    fs::write(used.join("notes"), "keep").unwrap();
+    restore(&file, &home.path().join("missing/../used"), &founder()).unwrap_err();
+    assert_eq!((fs::read_dir(&used).unwrap().count(), home.path().join("missing").exists()), (1, false));
+    restore(&file, &used.join("../new"), &founder()).unwrap();
+}
+
+#[test]
 fn what_fails_half_way_is_taken_away_again() {
     let home = tempfile::tempdir().unwrap();
     for was_there in [true, false] {

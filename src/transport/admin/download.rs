@@ -5,7 +5,7 @@
 
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 use crate::engine::snapshot::Meta;
@@ -80,6 +80,10 @@ impl ToolCall {
         }
         let mut downloads = GroupDownloads::new(self, &table, scope);
         downloads.run(session, &mut backup, is_given_up)?;
+        // A call that is given up looks like members that cannot be reached, whose groups a stale backup leaves out.
+        if is_given_up.load(Ordering::Relaxed) {
+            return Err(CallError::Lost("the call was given up, so the backup was not written".into()).into());
+        }
         let (groups, missing) = downloads.finish()?;
         let name_of = |id| table.get(id).map(|group| (group.kind.clone(), group.name.clone()));
         let groups_without_copy = missing.without_copy.iter().filter_map(|id| name_of(*id)).collect();

@@ -1,7 +1,7 @@
 //! Downloads of backups, from nodes whose answers the test decides.
 
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
@@ -49,7 +49,7 @@ fn usual(ask: &AdminAsk, members: &[String]) -> Answer {
             let member = |address: &String| Member { address: address.clone(), connected: true, ..Member::default() };
             Answer::Members(MemberList { members: members.iter().map(member).collect(), ..MemberList::default() })
         }
-        other => panic!("nobody should ask {other:?}"),
+        other => panic!("no tool should ask {other:?}"),
     }
 }
 
@@ -64,6 +64,16 @@ async fn download(
     scope: Scope,
     special: impl Fn(NodeId, &AdminAsk) -> Option<Answer>,
 ) -> Result<Downloaded, DownloadError> {
+    download_until(file, scope, Arc::default(), special).await
+}
+
+/// The same, until `is_given_up` is set.
+async fn download_until(
+    file: &Path,
+    scope: Scope,
+    is_given_up: Arc<AtomicBool>,
+    special: impl Fn(NodeId, &AdminAsk) -> Option<Answer>,
+) -> Result<Downloaded, DownloadError> {
     let (mut one, mut two) = (Start::new(1).node(), Start::new(2).node());
     let members = [two.address()];
     let call = ToolCall {
@@ -74,7 +84,7 @@ async fn download(
         tls: None,
     };
     let file = file.to_path_buf();
-    let downloading = thread::spawn(move || call.download(&file, scope, &AtomicBool::new(false)));
+    let downloading = thread::spawn(move || call.download(&file, scope, &is_given_up));
     let mut downloaded = Box::pin(tokio::task::spawn_blocking(move || downloading.join().unwrap()));
     loop {
         let (node, (connection, request)) = tokio::select! {
@@ -125,6 +135,22 @@ fn nodes_that_cannot_save_groups_leave_them_out_only_if_that_is_wanted() {
         let names = ["north", "south", "west"].map(|name| ("shops".to_owned(), name.to_owned()));
         assert_eq!((done.groups, done.groups_without_copy), (0, names.to_vec()));
         assert_eq!(backup::open(&file).unwrap().missing.without_copy, [7, 8, 9]);
+    });
+}
+
+#[test]
+fn a_stale_backup_that_is_given_up_does_not_replace_the_last_one() {
+    run(async {
+        let home = tempfile::tempdir().unwrap();
+        let (file, is_given_up) = (home.path().join("backup"), Arc::new(AtomicBool::new(false)));
+        std::fs::write(&file, "the last backup").unwrap();
+        let gives_up = |node: NodeId, ask: &AdminAsk| {
+            is_given_up.store(node == 2, Ordering::Relaxed);
+            refused(ProblemKind::Refused, "it is elsewhere").filter(|_| matches!(ask, AdminAsk::GroupBackup(_)))
+        };
+        let error = download_until(&file, Scope::Stale, is_given_up.clone(), gives_up).await.unwrap_err();
+        assert!(error.to_string().contains("given up"), "{error}");
+        assert_eq!(std::fs::read(&file).unwrap(), b"the last backup");
     });
 }
 

@@ -91,8 +91,10 @@ impl Place {
         if let Ok(last) = fs::metadata(&self.0) {
             fs::set_permissions(self.part(), last.permissions())?;
         }
+        // Opened first: if the directory cannot be read, the last backup stays.
+        let folder = File::open(folder_of(&self.0))?;
         fs::rename(self.part(), &self.0)?;
-        File::open(folder_of(&self.0))?.sync_all()
+        folder.sync_all()
     }
 }
 
