@@ -340,6 +340,7 @@ fn open_engine(
         ..Config::default()
     };
     store::catch_panic(|| Engine::open_with_file_system(config, Arc::new(files.clone()))).map_err(|error| {
+        files.drop_deferred();
         files.take_failure().unwrap_or_else(|| match error {
             raft_engine::Error::Io(error) => StorageError::io(log, "open", error),
             error => StorageError::damaged(log, error.to_string()),

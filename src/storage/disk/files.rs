@@ -219,6 +219,11 @@ impl LogFiles {
         Ok(())
     }
 
+    /// Drops the changes that are still deferred. Their files refer to these, so they would stay open otherwise.
+    pub fn drop_deferred(&self) {
+        self.0.deferred.lock().clear();
+    }
+
     /// Sets the sequence number of the last durable batch.
     pub fn set_synced(&self, sequence: u64) {
         self.0.synced.store(sequence, Ordering::Release);

@@ -116,6 +116,7 @@ impl Drop for Store {
             drop(engine);
             Ok(())
         });
+        self.files.drop_deferred();
     }
 }
 

@@ -102,6 +102,18 @@ fn an_unacknowledged_torn_end_is_no_damage() {
     assert_eq!(log.groups[&1].last_index, 7);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn the_log_of_a_killed_node_is_closed_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut writer, _reader, _) = opened(dir.path());
+    write_small(&mut writer, 1..5);
+    let copy = crashed(dir.path());
+    drop(seen(copy.path()).unwrap());
+    let open = fs::read_dir("/proc/self/fd").unwrap().filter_map(|file| fs::read_link(file.ok()?.path()).ok());
+    assert_eq!(open.filter(|path| path.starts_with(copy.path())).collect::<Vec<_>>(), Vec::<PathBuf>::new());
+}
+
 #[test]
 fn a_log_in_use_is_shown_up_to_its_last_write() {
     let dir = tempfile::tempdir().unwrap();
