@@ -137,6 +137,8 @@ impl Dialling {
             };
             match reached.await {
                 Ok(reached) => return Ok(reached),
+                // This says more than a failure at another IP address of the name.
+                Err(_) if last.is_misconfiguration() => {}
                 Err(error) => last = error,
             }
         }

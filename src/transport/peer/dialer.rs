@@ -217,6 +217,8 @@ async fn reach_at(
     for endpoint in found {
         match reach_endpoint(peers, peer, role, address, endpoint).await {
             Ok(reached) => return Ok(reached),
+            // The peer's refusal says more than a failure at another IP address of its name.
+            Err(_) if last.is_refusal() && !last.is_other_node() => {}
             Err(error) => last = error,
         }
     }

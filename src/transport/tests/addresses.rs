@@ -73,3 +73,24 @@ fn a_new_address_is_tried_at_once_and_what_was_known_stays() {
         assert_eq!(one.network.dialled_at(2), Some(two.address()));
     });
 }
+
+#[test]
+fn a_refusal_is_not_hidden_by_another_ip_address_of_the_name() {
+    struct Fixed(Vec<SocketAddr>);
+
+    impl Resolve for Fixed {
+        fn resolve<'a>(&'a self, _: &'a str) -> Lookup<'a> {
+            Box::pin(std::future::ready(Ok(self.0.clone())))
+        }
+    }
+
+    run(async {
+        let (mut one, two) = (Start::new(1), Start::new(2).node());
+        two.gate.refused.borrow_mut().push(1);
+        let nowhere = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        one.options.resolver = Rc::new(Fixed(vec![two.network.local_address(), nowhere]));
+        let mut one = one.node();
+        one.network.set_peer(2, "two.example:7400");
+        assert!(one.refused_by_them().await.contains("node 1 is not a member"));
+    });
+}
