@@ -262,6 +262,7 @@ impl Transfers {
         self.leaves_until.take_if(|deadline_ns| *deadline_ns <= now_ns);
         let reason = self.what_is_missing(raw);
         calls.expire(now_ns, |token, ()| failed(token, Failure::TimedOutUnsent { reason: reason.clone() }));
+        self.wanted.take_if(|_| calls.is_empty());
         if calls.is_empty() && self.leaves_until.is_none() && self.aside.is_empty() {
             self.give_up(raw);
         }
@@ -288,7 +289,7 @@ impl Transfers {
     }
 
     pub fn close(&mut self) {
-        self.stage = TransferStage::Idle;
+        (self.stage, self.wanted) = (TransferStage::Idle, None);
     }
 }
 

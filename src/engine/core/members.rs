@@ -38,11 +38,23 @@ impl Engine {
     /// The application requests these changes of the members, in one step. If `is_guarded`, the leader refuses them
     /// unless it reaches a majority of the new voters.
     pub fn handle_change(&mut self, token: Token, changes: &[Change], is_guarded: bool, deadline_ns: u64) {
+        let changes = &changes.iter().map(|change| self.keeping_metadata(change)).collect::<Vec<_>>();
         let command = Command::of(CommandKind::Membership, &encode_changes(changes, is_guarded));
         match check_changes(changes) {
             Ok(()) => self.calls.proposals.add(token, command, deadline_ns),
             Err(reason) => self.effects.push(Effect::Ended(token, CallEnd::Failed(Failure::Refused { reason }))),
         }
+    }
+
+    /// Adding a member again replaces its metadata. If the call has none, this returns it with the present ones.
+    fn keeping_metadata(&self, change: &Change) -> Change {
+        let mut change = change.clone();
+        if let Change::AddLearner { id, member } = &mut change {
+            if let Some(known) = self.membership().members.get(id).filter(|_| member.metadata.is_empty()) {
+                member.metadata.clone_from(&known.metadata);
+            }
+        }
+        change
     }
 
     /// The cluster has been formed by `founders` (rule M1). Call this before the node's first tick. The node may have

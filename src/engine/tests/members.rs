@@ -486,6 +486,16 @@ fn a_change_takes_effect_once_though_it_is_sent_again() {
 }
 
 #[test]
+fn a_member_that_is_added_again_keeps_its_metadata() {
+    let mut world = World::led_by(1, 3);
+    let member = Member { address: "x:1".into(), ..Member::default() };
+    let named = Member { metadata: [("name".to_owned(), "four".to_owned())].into(), ..member.clone() };
+    world.changed(1, 10, &[Change::AddLearner { id: 4, member: named.clone() }]);
+    world.changed(1, 11, &[Change::AddLearner { id: 4, member }]);
+    assert_eq!(world.machine(1).engine.membership().members[&4].metadata, named.metadata);
+}
+
+#[test]
 fn a_snapshot_brings_present_and_former_members() {
     let mut world = World::led_by(1, 3);
     world.changed(1, 10, &[Change::Remove(3)]);

@@ -383,3 +383,18 @@ fn a_former_leaders_refusal_does_not_hold_up_what_the_next_one_takes() {
     world.settle();
     assert_eq!(world.machine(2).resolved.len(), 2, "no tick has passed");
 }
+
+#[test]
+fn the_target_of_a_call_that_has_ended_blocks_no_other_transfer() {
+    let mut world = World::led_by(1, 3);
+    world.tick(2);
+    world.machine(3).disk_stalled = true;
+    world.propose(1, 6, b"x");
+    transfer(&mut world, 1, 7, Some(3));
+    // As when the application of a group ends: its engine continues.
+    world.machine(1).engine.close();
+    world.tick(1);
+    transfer(&mut world, 1, 8, Some(2));
+    world.tick(2);
+    assert_eq!(world.machine(1).transferred, [(8, 2)]);
+}
