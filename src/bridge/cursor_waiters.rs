@@ -61,7 +61,7 @@ impl<T> CursorWaiters<T> {
     pub fn to_check<U>(&self, of: impl Fn(&T) -> U) -> Vec<((u64, u64), U)> {
         let many = self.waiting.len();
         let is_due = many >= 64 && many.is_power_of_two();
-        let waiting = self.waiting.iter().filter(|_| is_due);
+        let waiting = self.waiting.iter().take_while(|_| is_due);
         waiting.map(|(place, waiting)| (*place, of(&waiting.waiter))).collect()
     }
 

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pyo3::exceptions::{PyKeyboardInterrupt, PySystemExit};
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 use pyo3::IntoPyObjectExt;
@@ -119,7 +118,7 @@ struct Drain<'a> {
     lock_answers: u32,
     /// Results and answers for this node's clients.
     client_answers: Vec<ApplicationAnswer>,
-    /// An exception of `snapshot` that the event loop must handle.
+    /// An exception that the event loop must raise.
     for_event_loop: Option<PyErr>,
 }
 
@@ -160,6 +159,7 @@ impl Drain<'_> {
             self.port.completions.take(&mut backlog.completions);
             has_more = !backlog.is_empty();
         }
+        let mut rearmed = Ok(());
         if !has_more {
             // In this order nothing is missed: whatever arrives after the acknowledgements sets the waker again.
             waker.clear();
@@ -174,10 +174,11 @@ impl Drain<'_> {
         } else if waker.fd().is_none() {
             waker.wake();
         } else if !waker.is_level_triggered() {
-            self.core.call_drain(this, self.core.futures.event_loop(this.py()), "call_soon")?;
+            rearmed = self.core.call_drain(this, self.core.futures.event_loop(this.py()), "call_soon");
         }
+        // Also after an error: without these entries, later ones would be applied after a gap.
         self.core.state.lock().backlog = backlog;
-        Ok(())
+        rearmed
     }
 
     fn handle(&mut self, this: &Bound<'_, Core>, backlog: &mut Backlog) -> Result<(), ApplyFailed> {
@@ -319,7 +320,13 @@ impl Drain<'_> {
             if let (Err(error), None) = (&outcome, token) {
                 self.core.log_apply_error(py, index, error);
             }
-            self.port.results.keep(client, index, self.core.machine.encode(py, &outcome));
+            // Encoding fails only if memory is exhausted, or a signal handler raises. If it fails twice, the client gets
+            // an empty answer, which means that its result is lost.
+            let encoded = self.core.machine.encode(py, &outcome).or_else(|error| {
+                self.pass_on(py, error);
+                self.core.machine.encode(py, &outcome)
+            });
+            self.port.results.keep(client, index, encoded.unwrap_or_default());
             self.client_answers.extend(token.map(|token| ApplicationAnswer { token, index, answer: None }));
             return;
         }
@@ -335,13 +342,21 @@ impl Drain<'_> {
         match (waiter.future().and_then(|future| future.bind(py).cast_exact::<TaskFuture>().ok()), outcome) {
             (Some(future), Ok(result)) => {
                 if let Err(error) = self.resolver.resolve(future, result) {
-                    error.write_unraisable(py, Some(future));
+                    self.pass_on(py, error);
                 }
             }
             (_, outcome) => {
                 self.resolver = Resolver::default();
                 self.core.resolve(py, waiter, outcome.map_err(|error| machine::apply_error(py, index, error)));
             }
+        }
+    }
+
+    /// Reports an error that no call has caused. The event loop gets KeyboardInterrupt and SystemExit.
+    fn pass_on(&mut self, py: Python<'_>, error: PyErr) {
+        match errors::stops_event_loop(py, &error) {
+            true => (self.for_event_loop, self.slice.is_over) = (Some(error), true),
+            false => error.write_unraisable(py, None),
         }
     }
 
@@ -603,9 +618,7 @@ impl Core {
     fn stop(&self, py: Python<'_>, backlog: &mut Backlog, failed: ApplyFailed) -> PyResult<()> {
         let cause = failed.cause;
         // `run` returns these to the event loop, which raises them as from any other callback.
-        let is_for_event_loop =
-            |error: &PyErr| error.is_instance_of::<PyKeyboardInterrupt>(py) || error.is_instance_of::<PySystemExit>(py);
-        let for_event_loop = cause.as_ref().filter(|error| is_for_event_loop(error)).map(|error| error.clone_ref(py));
+        let for_event_loop = cause.as_ref().filter(|it| errors::stops_event_loop(py, it)).map(|it| it.clone_ref(py));
         backlog.batch = None;
         self.fail(py, failed.message, cause);
         for_event_loop.map_or(Ok(()), Err)

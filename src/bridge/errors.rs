@@ -2,6 +2,7 @@
 
 #![allow(missing_docs)] // import_exception! takes no docs: see python/aioraft/_errors.py
 
+use pyo3::exceptions::{PyKeyboardInterrupt, PySystemExit};
 use pyo3::import_exception;
 use pyo3::prelude::*;
 
@@ -67,6 +68,11 @@ pub fn no_time_to_propose() -> PyErr {
     ProposalTimeoutError::new_err(
         "timeout = 0: no time was left for the proposal, so it was not sent and is not committed; give it some seconds",
     )
+}
+
+/// Whether an event loop stops and raises this exception if a callback raises it.
+pub fn stops_event_loop(py: Python<'_>, error: &PyErr) -> bool {
+    error.is_instance_of::<PyKeyboardInterrupt>(py) || error.is_instance_of::<PySystemExit>(py)
 }
 
 /// The exception of a read whose timeout is already over.

@@ -3,7 +3,7 @@
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use pyo3::exceptions::{PyBaseException, PyException, PyNotImplementedError};
+use pyo3::exceptions::{PyBaseException, PyNotImplementedError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
@@ -149,7 +149,7 @@ impl Core {
     /// Logs why the node has stopped, whether or not a call is pending.
     fn log_stop(&self, py: Python<'_>, message: &str, cause: Option<&PyErr>) {
         // KeyboardInterrupt and SystemExit need no log record: the event loop raises them to the application.
-        if cause.is_some_and(|cause| !cause.is_instance_of::<PyException>(py)) {
+        if cause.is_some_and(|cause| errors::stops_event_loop(py, cause)) {
             return;
         }
         let who = match &self.identity.group_name {

@@ -84,15 +84,12 @@ impl Machine {
     }
 
     /// Encodes a result for a client.
-    pub fn encode(&self, py: Python<'_>, outcome: &ApplyOutcome<'_>) -> Vec<u8> {
+    pub fn encode(&self, py: Python<'_>, outcome: &ApplyOutcome<'_>) -> PyResult<Vec<u8>> {
         let (method, value) = match outcome {
             Ok(value) => (intern!(py, "of_result"), value.clone()),
             Err(error) => (intern!(py, "of_error"), error.value(py).clone().into_any()),
         };
-        let encoded = self.outcomes.bind(py).call_method1(method, (value,));
-        // This fails only if memory is exhausted, or a signal handler raises. The client then gets an empty answer,
-        // which means that its result is lost.
-        encoded.and_then(|encoded| self.limit_length(&encoded)).unwrap_or_default()
+        self.limit_length(&self.outcomes.bind(py).call_method1(method, (value,))?)
     }
 
     /// The encoded answer, or an encoded error if it is too long.

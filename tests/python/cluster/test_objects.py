@@ -168,7 +168,9 @@ async def test_objects_live_beside_a_state_machine(tmp_path: pathlib.Path) -> No
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_is_started_without_its_objects_stops_at_their_first_call(tmp_path: pathlib.Path) -> None:
+async def test_a_node_that_is_started_without_its_objects_stops_at_their_first_call(
+    tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
+) -> None:
     """Skipping it would be worse: a snapshot without the objects would reset them everywhere."""
     async with Cluster(1, lambda: Objects({"hits": Counter()}, Kept()), data_dir=tmp_path) as cluster:
         await Counter.on(cluster.nodes[0], "hits").add()
@@ -176,6 +178,7 @@ async def test_a_node_that_is_started_without_its_objects_stops_at_their_first_c
         with pytest.raises(aioraft.FatalError, match="started without any: start it with"):
             async with Cluster(1, Kept, data_dir=tmp_path) as cluster:
                 await cluster.nodes[0].wait_stopped()
+    assert "node 1 has stopped" in caplog.text
 
 
 @pytest.mark.asyncio

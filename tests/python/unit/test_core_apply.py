@@ -17,6 +17,7 @@ from core_help import (
     LOOPS,
     Scripted,
     ScriptedBatch,
+    WithoutReader,
     on_every_loop,
     outcome,
     refusal,
@@ -418,3 +419,32 @@ async def test_calls_from_inside_a_batch_are_refused() -> None:
     assert await core.propose(b"x", None) == b"x"
     assert {type(error) for error in refused} == {aioraft.ReentrantCallError}
     await core.close(0)
+
+
+def test_no_entry_is_skipped_if_ctrl_c_comes_between_two_slices() -> None:
+    class Interrupted(WithoutReader):
+        interrupts = False
+
+        def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
+            handle = super().call_soon(callback, *args, context=context)
+            if self.interrupts and getattr(callback, "__name__", "") == "_drain":
+                self.interrupts = False
+                raise KeyboardInterrupt
+            return handle
+
+    def slowly(_: aioraft.Entry) -> None:
+        loop.interrupts = len(machine.seen) == 1
+        time.sleep(0.001)  # longer than a slice
+
+    async def propose() -> None:
+        proposed.append(core.propose_many([b""] * 20, None))
+        await asyncio.wait(proposed, timeout=DEADLINE)
+
+    loop, machine, proposed = Interrupted(), Scripted(slowly), list[asyncio.Future[Any]]()
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        core = runner.run(started(machine))
+        with pytest.raises(KeyboardInterrupt):
+            runner.run(propose())
+        runner.run(asyncio.wait(proposed, timeout=DEADLINE))
+        loop.run_until_complete(core.close(0))
+    assert len(machine.seen) == 20
