@@ -699,7 +699,7 @@ class ReplicaCalls(Calls[R]):
     def state_machine(self) -> StateMachine[R]:
         """The state machine; reading it right after `read_barrier` is linearizable."""
         machine = self._state_machine
-        return machine.own or machine if isinstance(machine, Objects) else machine
+        return machine.own if isinstance(machine, Objects) and machine.own is not None else machine
 
     @property
     def objects(self) -> Mapping[str, Replicated]:

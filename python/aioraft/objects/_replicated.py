@@ -710,6 +710,8 @@ class Schema:
         """
         if name in self.state and target._home.is_frozen:
             raise changed_outside(f"{self._kind}.{name}")
+        if name in self.tables:
+            return self._as_table(target, name, value)
         if name in self._floats:
             return float(value) if type(value) is int else value  # as it would be after a restore
         if name not in self.names and name not in _INTERNAL:
@@ -718,6 +720,18 @@ class Schema:
                 "the body of the class, with Local[...] if it is each node's own"
             )
         return value
+
+    def _as_table(self, target: Replicated, name: str, value: object) -> Table[Any, Any]:
+        """Return the table for an assigned table or mapping. Snapshots and the declared type need a `Table`."""
+        if not isinstance(value, Mapping):
+            raise TypeError(f"{self._kind}.{name} is a Table, and cannot be {kind_of(value)}: assign a dict or a Table")
+        rows = cast("Mapping[Any, Any]", value)
+        table = rows if isinstance(rows, Table) else Table[Any, Any]()
+        if target._home is not UNATTACHED:
+            table._belong_to(target._home, self.tables[name])
+        if table is not rows:
+            table.update(rows)
+        return table
 
     def check(self, target: Replicated) -> None:
         """Raise `ConfigError` unless a new object has a value of the right type for each attribute."""

@@ -200,8 +200,8 @@ class Changes(Generic[V]):
         self._recent.append((entry.index, key, value, size))
         self._bytes += size
         while len(self._recent) > _KEPT or self._bytes > _KEPT_BYTES:
-            self._complete_after, _, _, size = self._recent.popleft()
-            self._bytes -= size
+            self._complete_after, _, _, dropped = self._recent.popleft()
+            self._bytes -= dropped
         if self._readers:
             self._unread += 1
             self._unread_bytes += size

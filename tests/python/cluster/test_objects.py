@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import pathlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
@@ -11,7 +12,7 @@ import pytest
 
 import aioraft
 from aioraft._entries import OBJECT
-from aioraft.objects import Counter, Dict, Objects
+from aioraft.objects import Counter, Dict, Objects, Table
 from aioraft.testing import TEST_CONFIG, Cluster
 from core_help import DEADLINE
 from machines import Kept
@@ -253,3 +254,47 @@ async def test_a_node_that_closes_before_there_is_a_leader_waits_for_nothing() -
     await node.start()
     async with asyncio.timeout(DEADLINE):
         await node.aclose()
+
+
+@dataclasses.dataclass
+class Part:
+    cents: int
+
+
+class Catalogue(aioraft.Replicated):
+    parts: Table[str, Part]
+
+    @aioraft.command
+    def replace(self, parts: dict[str, Part], *, as_table: bool) -> int:
+        before = self.parts
+        self.parts = Table() if as_table else {}  # type: ignore[assignment]
+        self.parts.update(parts)
+        return len(before)
+
+    @aioraft.query
+    def total(self) -> int:
+        return sum(part.cents for part in self.parts.values())
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("as_table", [False, True])
+async def test_a_command_can_replace_a_table(tmp_path: pathlib.Path, *, as_table: bool) -> None:
+    async with Cluster(1, lambda: Objects({"shop": Catalogue()}), data_dir=tmp_path) as cluster:
+        shop = Catalogue.on(cluster.nodes[0], "shop")
+        assert await shop.replace({"nut": Part(1), "screw": Part(2)}, as_table=as_table) == 0
+        assert await shop.replace({"bolt": Part(5)}, as_table=as_table) == 2
+        assert await shop.total() == 5
+        with pytest.raises(aioraft.ConfigError, match="on this node only"):
+            shop.parts["nail"] = Part(1)
+        await cluster.nodes[0].snapshot()
+        assert await Catalogue.on(await cluster.restart(1), "shop").total() == 5
+
+
+def test_an_empty_state_machine_beside_objects_is_the_nodes() -> None:
+    class Sized(Kept):
+        def __len__(self) -> int:
+            return self.total
+
+    machine, objects = Sized(), {"hits": Counter()}
+    node = aioraft.Node(id=1, members={1: "127.0.0.1:1"}, data_dir=None, state_machine=machine, objects=objects)
+    assert node.state_machine is machine
