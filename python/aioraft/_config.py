@@ -155,7 +155,7 @@ class Config:
             raise ConfigError("Config.insecure = True beside tls: with TLS a node may listen anywhere, so leave it out")
         if self.admin_from not in ("localhost", "anywhere"):
             raise ConfigError(f"Config.admin_from = {shown(self.admin_from)}: it must be 'localhost' or 'anywhere'")
-        if self.election_timeout < 3 * self.heartbeat_interval:
+        if self.election_timeout < 3 * self.heartbeat_interval * (1 - 1e-9):  # 3 * 0.1 is more than 0.3
             raise ConfigError(
                 f"Config.election_timeout = {self.election_timeout!r} is less than three times heartbeat_interval = "
                 f"{self.heartbeat_interval!r}, so one lost heartbeat could start an election: make it at least "

@@ -19,11 +19,8 @@ import sys
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, ParamSpec, TypeVar, cast
 from weakref import WeakKeyDictionary
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = [
     "Body",

@@ -188,7 +188,8 @@ impl Driver {
         } = started;
         let name = format!("aioraft-log-{}", options.id);
         let cannot = |source| StartError::Listen { address: "the node's address".into(), source };
-        let persister = Persister::start(writer, wake.clone(), name, options.dispatch.clone()).map_err(cannot)?;
+        let persister =
+            Persister::start(writer, wake.clone(), name, options.dispatch.clone()).map_err(StartError::Thread)?;
         let events = Events::new(wake.clone());
         let gate = Rc::new(Gate::new(members.clone(), wake.clone(), options.tuning.admin_from));
         let network_options = transport::NetworkOptions { tls: tls.map(Rc::new), ..options.tuning.network() };

@@ -65,6 +65,9 @@ pub enum StartError {
     /// The engine cannot continue from the log.
     #[error(transparent)]
     Fault(#[from] Fault),
+    /// The persist thread cannot be started.
+    #[error("the thread that writes the log cannot be started: {0}; raise the limit on threads or processes")]
+    Thread(std::io::Error),
     /// The address cannot be bound.
     #[error("cannot listen on {address}: {source}; {}", listen_advice(source))]
     Listen {
@@ -98,7 +101,7 @@ impl StartError {
             Self::Listen { source, .. } => {
                 matches!(source.kind(), AddrInUse | AddrNotAvailable | PermissionDenied)
             }
-            Self::Random(_) | Self::NoLog(_) | Self::Fault(_) | Self::Snapshot(_) => false,
+            Self::Random(_) | Self::Thread(_) | Self::NoLog(_) | Self::Fault(_) | Self::Snapshot(_) => false,
         }
     }
 }
@@ -316,6 +319,7 @@ fn listen_advice(error: &std::io::Error) -> String {
         std::io::ErrorKind::AddrInUse => {
             format!("another process listens there: end it, or name a free address; {WORKERS}")
         }
+        std::io::ErrorKind::PermissionDenied => "name a port of 1024 or higher".to_owned(),
         _ => "is it an address of this machine?".to_owned(),
     }
 }

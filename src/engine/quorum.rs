@@ -34,10 +34,11 @@ impl Quorum {
         };
         let gone = self.voters.difference(&after.voters).collect::<Vec<_>>();
         let change = if gone.is_empty() { "after this".to_owned() } else { format!("without {}", nodes(gone)) };
-        let missing = nodes(after.voters.difference(&after.reached).collect());
+        let missing = after.voters.difference(&after.reached).collect::<Vec<_>>();
+        let (them, missing) = (if missing.len() == 1 { "it" } else { "them" }, nodes(missing));
         format!(
             "{} of {} voters are reachable; {change}, {} of {} would be: no majority, and nothing could be changed any more. \
-             Start {missing} again, or remove it first; force makes the change anyway",
+             Start {missing} again, or remove {them} first; force makes the change anyway",
             self.reached.len(),
             self.voters.len(),
             after.reached.len(),

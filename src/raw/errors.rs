@@ -38,7 +38,8 @@ pub fn of(error: Error) -> PyErr {
         Error::ConfigInvalid(reason) => ConfigInvalidError::new_err(reason),
         Error::ConfChangeError(reason) => ConfChangeError::new_err(reason),
         Error::RequestSnapshotDropped => RequestSnapshotDroppedError::new_err(
-            "no snapshot was requested: there is no leader, this node leads, or a snapshot is already requested",
+            "no snapshot was requested: there is no leader, this node leads, its last entry is from an earlier term, or a \
+             snapshot is already requested",
         ),
         Error::CodecError(error) => CodecError::new_err(error.to_string()),
         other => RawError::new_err(other.to_string()),

@@ -208,6 +208,10 @@ pub fn find_mutant(mutant: Mutant, by: Option<&str>, seeds: u64) -> Option<(u64,
 fn mutants(name: Option<&str>) -> ExitCode {
     let all = Mutant::ALL.into_iter().filter(|mutant| name.is_none_or(|name| name == format!("{mutant:?}")));
     let all = all.collect::<Vec<_>>();
+    if all.is_empty() {
+        eprintln!("there is no such deliberate bug: src/mutants.rs lists them");
+        return ExitCode::FAILURE;
+    }
     let results = Mutex::new(std::collections::BTreeMap::new());
     on_all_processors(all.iter().enumerate(), |(number, mutant)| {
         let found = find_mutant(*mutant, None, SEEDS_PER_MUTANT);

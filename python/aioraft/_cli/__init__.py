@@ -91,6 +91,7 @@ def _open_streams() -> None:
     while (opened := os.open(os.devnull, os.O_RDWR)) <= 2:
         pass
     os.close(opened)
+    sys.stdin = sys.stdin or os.fdopen(0, closefd=False)
     sys.stdout = sys.stdout or os.fdopen(1, "w", closefd=False)
     sys.stderr = sys.stderr or os.fdopen(2, "w", closefd=False)
 
@@ -112,6 +113,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _parse(typed: list[str]) -> argparse.Namespace:
     parser, names = _parser(typed), [name for names in _MODULES.values() for name in names]
     if typed and not typed[0].startswith("-") and typed[0] not in names:
+        parser.typed = typed[:1]  # its options are unknown as well, which says less
         parser.error(f"there is no command {typed[0]!r}{near(typed[0], names) or ': see aioraft --help'}")
     parsed, unknown = parser.parse_known_args(typed)
     if unknown:

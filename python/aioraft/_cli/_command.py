@@ -125,13 +125,15 @@ def count(text: str) -> int:
     raise argparse.ArgumentTypeError(f"{text!r} is no whole number from 1 on")
 
 
-def seconds(text: str) -> float:
+def seconds(text: str, most: float = _SECONDS_MAX) -> float:
     try:
         value = float(text)
     except ValueError:
         value = math.nan
-    if not 0 < value <= _SECONDS_MAX:
+    if not 0 < value < math.inf:
         raise argparse.ArgumentTypeError(f"{text!r} is no number of seconds above 0")
+    if value > most:
+        raise argparse.ArgumentTypeError(f"{text!r} is too long: give {most:.0f} seconds at most")
     return value
 
 

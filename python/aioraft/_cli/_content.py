@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import base64
 import contextlib
+import functools
 import json
 import math
 import os
@@ -128,7 +129,8 @@ def _put_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("key", metavar="KEY", help="where the value is put")
     parser.add_argument("value", metavar="VALUE", help="a text; - reads it from standard input")
     parser.add_argument("--json", action="store_true", help="VALUE is JSON, as `aioraft get` prints it")
-    parser.add_argument("--ttl", metavar="SECONDS", type=seconds, help="delete the key after this time")
+    any_seconds = functools.partial(seconds, most=math.inf)
+    parser.add_argument("--ttl", metavar="SECONDS", type=any_seconds, help="delete the key after this time")
     parser.add_argument("--absent", action="store_true", help="only if there is no such key")
     _key_arguments(parser)
 
@@ -448,7 +450,7 @@ class _Line:
         self.object, self.kind = record.pop("object", None), record.pop("kind", None)
         if not isinstance(self.object, str):
             raise LineError(number, "it does not say which object it belongs to: see `aioraft export`")
-        if self.kind not in _TAKES:
+        if not isinstance(self.kind, str) or self.kind not in _TAKES:
             raise LineError(number, f"its kind is {self.kind!r}, and must be one of {', '.join(_TAKES)}")
         takes = _TAKES[self.kind]
         if not {it for it in takes if it[-1] != "?"} <= record.keys() <= {it.rstrip("?") for it in takes}:

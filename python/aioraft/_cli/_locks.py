@@ -431,10 +431,12 @@ def _release(arguments: argparse.Namespace) -> ExitStatus:
     what, name = f"{arguments.kind} {arguments.release!r}", f"{arguments.kind}:{arguments.release}"
     held, _ = holders(arguments, name)
     found = [it for it in held if arguments.token in (None, it.token)]
-    if not found:
+    each = "; ".join(f"--token {it.token} for {it}" for it in held)
+    if not held:
         raise CommandError(f"{what}: no node or client holds it", ExitStatus.REFUSED)
+    if not found:
+        raise CommandError(f"{what}: no holder has the token {arguments.token}; give {each}", ExitStatus.REFUSED)
     if len(found) > 1 and arguments.token is None:
-        each = "; ".join(f"--token {it.token} for {it}" for it in found)
         raise CommandError(f"{what} has {len(found)} holders: say which one loses it, {each}", ExitStatus.REFUSED)
     holder = found[0]  # holders that got it at the same time have the same token
     ask(

@@ -127,7 +127,7 @@ class Lock:
             self._timeout,
             self._note,
         )
-        grant = Grant(self._name, claim, Body(f"a {self._kind}"))
+        grant = Grant(self._name, claim, Body(claim.what))
         self._grants.append(grant)
         return grant
 

@@ -76,7 +76,9 @@ class ConfChangeError(RawError):
 
 
 class RequestSnapshotDroppedError(RawError):
-    """No snapshot was requested: there is no leader, this node leads, or one is already requested."""
+    """No snapshot was requested: there is no leader, this node leads, its last entry is from an earlier term, or
+    one is already requested.
+    """
 
 
 class StepLocalMessageError(RawError):

@@ -30,7 +30,7 @@ impl Awaits {
         let ran_again = self.ran_again.get(&machine).copied().unwrap_or(0);
         let due = deadline.unwrap_or(Time::MAX).max(ran_again).saturating_add(GRACE);
         if !is_lost && due < scene.now {
-            return Err(format!("call {call} ended {} s after its deadline", (scene.now - due) / SECOND));
+            return Err(format!("call {call} ended {} s after its deadline", (scene.now - due + GRACE) / SECOND));
         }
         Ok(())
     }

@@ -65,7 +65,7 @@ pub enum TlsError {
         problem: String,
     },
     /// There is no certificate to show.
-    #[error("TLS(cert=None): {0} shows a certificate: give cert= and key=")]
+    #[error("TLS(cert=None): {0} needs a certificate: give cert= and key=")]
     NoCertificate(&'static str),
 }
 
@@ -268,6 +268,7 @@ impl Tls {
         let problem = match at_s.saturating_sub(now_s) / DAY_S {
             _ if at_s <= now_s => "a certificate in it has expired, and no new connection is made with it".to_owned(),
             0 => "a certificate in it expires within a day".to_owned(),
+            1 => "a certificate in it expires within two days".to_owned(),
             days => format!("a certificate in it expires in {days} days"),
         };
         let problem = format!("{problem}: write a new one in its place, which is noticed within a minute");

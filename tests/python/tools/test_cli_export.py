@@ -156,6 +156,7 @@ async def test_what_cannot_be_imported_is_said(raft_cluster: RaftCluster, typed:
         node = await cluster.leader()
         assert "line 2: it is no JSON" in await refused(good, "{")
         assert "line 2: its kind is 'dict'" in await refused(good, good.replace("Dict", "dict"))
+        assert "line 2: its kind is []" in await refused(good, good.replace('"Dict"', "[]"))
         assert "line 1: a line of a Dict has object, kind, key, value" in await refused(good.replace("value", "price"))
         assert "line 2: 'prices' is a Map, and was a Dict" in await refused(good, good.replace("Dict", "Map"))
         for key in ('["bolt", 1]', "5", "null"):

@@ -223,6 +223,8 @@ async def test_an_operator_sees_who_holds_a_lock_and_releases_it(raft_cluster: R
             await other.read_barrier()
             status, _, complained = await run(*asked, "--release", "backup")
             assert (status, "is held for less than its time to live" in complained) == (Status.REFUSED, True)
+            status, _, complained = await run(*asked, "--release", "backup", "--token", "1")
+            assert (status, "no holder has the token 1; give --token" in complained) == (Status.REFUSED, True)
         status, _, complained = await run(*asked, "--release", "import")
         assert (status, complained) == (Status.REFUSED, "aioraft locks: lock 'import': no node or client holds it\n")
 

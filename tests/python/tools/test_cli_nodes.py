@@ -381,6 +381,8 @@ async def test_this_machines_own_address_is_this_machine() -> None:
         (("status", "--node", "a:1,,b:2"), "has no port"),
         (("members", "--node", "a:1", "--timeout", "0"), "no number of seconds above 0"),
         (("members", "--node", "a:1", "--timeout", "nan"), "no number of seconds above 0"),
+        (("members", "--node", "a:1", "--timeout", "2592000"), "give 1000000 seconds at most"),
+        (("statsu", "--node", "a:1"), "did you mean status?"),
         (("members", "--node", "a:1", "--cluster", ""), "1 to 255 bytes"),
         (("transfer", "0", "--node", "a:1"), "from 1 to"),
         (("transfer", "-1", "--node", "a:1"), "no node's id"),

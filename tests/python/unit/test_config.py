@@ -126,3 +126,9 @@ def test_the_settings_for_long_distances_are_valid() -> None:
     shown: dict[str, aioraft.Config] = {}
     exec(program, shown)
     assert shown["config"].election_timeout == 10 * shown["config"].heartbeat_interval
+
+
+@pytest.mark.parametrize(("election_timeout", "heartbeat_interval"), [(0.3, 0.1), (0.15, 0.05)])
+def test_exactly_three_heartbeats_are_enough(election_timeout: float, heartbeat_interval: float) -> None:
+    config = aioraft.Config(election_timeout=election_timeout, heartbeat_interval=heartbeat_interval)
+    assert config.election_timeout == election_timeout
