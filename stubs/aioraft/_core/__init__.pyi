@@ -24,9 +24,9 @@ class AdminClient:
     def backup(self, /, file: "str", stale: "bool", groups: "bool", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[int, int, int, int, list[tuple[str, str]]]:
         """
         Write a backup to `file`. It contains everything that was committed before this call or, with `stale`, only what
-        nodes have applied. Without `groups`, it contains only the cluster's own state and that of `group`. Return its
-        index, size, CRC-32 and number of groups once it is complete and durable, and the kind and name of the groups that
-        it lacks. `timeout` limits each snapshot, and then the transfer of each piece.
+        nodes have applied. Without `groups`, it contains only the cluster's own state and that of `group`. Once the
+        backup is complete and durable, return its index, size, CRC-32, number of groups, and the kind and name of each
+        group that it lacks. `timeout` limits each snapshot, and then the transfer of each piece.
         """
     def change(self, /, changes: "list[tuple[str, int, str, dict[str, str] | None]]", timeout: "float", force: "bool" = False) -> tuple[int, list[int]]:
         """
@@ -191,8 +191,8 @@ class Claims:
         """
     def keep_session(self, /) -> None:
         """
-        Let the locks of a client expire when it has ended, because work under them goes on. Otherwise they are free at
-        once. On a node this does nothing: its locks always expire.
+        Keep a client's locks after it has closed, until they expire, because work under them goes on. Without this
+        call, closing frees them at once. On a node this does nothing: its locks always expire.
         """
     def release(self, /, claim: "int") -> Future[None]:
         """
@@ -219,9 +219,9 @@ class Claims:
         """
     def wait_holders(self, /, name: "str", seen: "list[int] | None") -> Future[list[tuple[int, int]]]:
         """
-        Wait until the holders of `name`, as this node knows them, are others than those with the fencing tokens `seen`.
-        With None, do not wait. The future resolves with (node, fencing token) for each holder. A cancelled call takes
-        memory until the holders change.
+        Wait until the fencing tokens of the holders of `name`, as this node knows them, differ from `seen`. With None,
+        do not wait. The future resolves with (node, fencing token) for each holder. A cancelled call takes memory until
+        the holders change.
         """
     def wait_lost(self, /, claim: "int") -> Future[None]:
         """
@@ -234,11 +234,11 @@ class Core:
     A node or a client of a cluster. Private: use `aioraft.Node`.
 
     It belongs to the event loop, thread and process that created it. Elsewhere every method raises `WrongLoopError`,
-    except `status`, `metrics` and `obstacle`, which any thread of the process may call. A method that returns a future
-    raises the errors that are known at the call; its future reports later ones. Cancelling a future stops the waiting,
-    not the work. A `timeout` is in seconds; None waits for ever. Inside `apply`, calls that would wait for the node
-    raise `ReentrantCallError`. A node that has stopped by itself raises `FatalError`, a closed or unstarted one
-    `NodeClosedError`.
+    except `status`, `metrics`, `obstacle`, `leads` and `propose_for_thread`, which any thread of the process may call.
+    A method that returns a future raises the errors that are known at the call; its future reports later ones.
+    Cancelling a future stops the waiting, not the work. A `timeout` is in seconds; None waits for ever. Inside `apply`,
+    calls that would wait for the node raise `ReentrantCallError`. A node that has stopped by itself raises
+    `FatalError`, a closed or unstarted one `NodeClosedError`.
 
     `apply` runs on the loop's thread. All its calls share one copy of the context (`contextvars`) in which `start` was
     called: if `apply` sets a variable, only later calls of `apply` see it.
@@ -296,8 +296,8 @@ class Core:
         entry is a result that `aioraft._outcomes` has encoded. The session expires, and releases its locks, when the
         cluster has received nothing from the client for `session_ttl` seconds.
 
-        With `group`, it is a client of another group than the first one. The tuple has the node or client on whose thread
-        it runs and with which it ends, the group's number, and how errors call it.
+        With `group`, the client uses a group other than the first one. The tuple is (a node or client, the group's id,
+        the group's name in errors). The new client runs on the thread of that node or client, and ends with it.
         """
     @property
     def full(self, /) -> bool:
@@ -352,7 +352,8 @@ class Core:
         """
     def propose_in_task(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None) -> Awaitable[Any]:
         """
-        The same as `propose` at a lower cost, for a task that awaits the result at once and does nothing else with it.
+        Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
+        it.
         """
     def propose_many(self, /, items: Iterable[bytes | bytearray | memoryview], timeout: "float | None", kind: "int" = 1) -> Future[list[Any]]:
         """
@@ -546,29 +547,29 @@ class Groups:
     def __new__(cls, /, core: Core) -> Groups: ...
     def create(self, /, kind: "str", name: "str", replicas: "int" = 0) -> Future[int]:
         """
-        Create the group of this kind and name. The future resolves with its number, also if it exists, or with 0 if
-        there are too many groups. So many members are to have a copy; 0 means all. Raises ValueError if `kind` or
-        `name` is empty or longer than 255 bytes.
+        Create the group of this kind and name. The future resolves with its id, also if it exists, or with 0 if there
+        are too many groups. `replicas` members get a copy; 0 means all. Raises ValueError if `kind` or `name` is empty
+        or longer than 255 bytes.
         """
     def follow(self, /, follower: Any) -> None:
         """
-        Call `follower` for each group that exists or is created, with its number, kind and name, and whether this node has
+        Call `follower` for each group that exists or is created, with its id, kind and name, and whether this node has
         a copy. It is called again if the copy moves. For a removed group, kind and name are None. Call this once.
         """
     def offer(self, /, kind: "str", replicas: "int") -> None:
         """
-        From now on, clients of this node can use the groups of this kind. So many members are to have a copy of each that
-        they create; 0 means all.
+        From now on, clients of this node can use the groups of this kind. A group that they create has a copy on
+        `replicas` members; 0 means all.
         """
     def open(self, /, group: "int", name: "str", state_machine: Any, batch: "bool" = False, snapshots: "bool" = False) -> Core:
         """
-        Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. Errors call the group
-        `name`. Call this once for each group. The group's `Core` ends with that of the node.
+        Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. `name` is the group's
+        name in errors. Call this once for each group. The group's `Core` ends with that of the node.
         """
     def remove(self, /, kind: "str", name: "str") -> Future[int]:
         """
-        Remove the group of this kind and name with its state. The future resolves with its number, or with 0 if there is
-        none.
+        Remove the group of this kind and name with its state. The future resolves with its id, or with 0 if there is no
+        such group.
         """
     def table(self, /, kind: "str", name: "str", order: "str", most: "int") -> Future[tuple[list[tuple[int, str, str, list[int], tuple[int | None, int, int, float, bool] | None]], int]]:
         """
@@ -594,7 +595,7 @@ class RowDigest:
         """
     def numbers(self, /) -> tuple[int, int]:
         """
-        Return the sum of all checksums, and the same after each was multiplied by its row's number.
+        Return the sum of the rows' checksums, and the sum of each checksum times its row's number.
         """
 
 @final
@@ -616,8 +617,8 @@ class World:
         gets the result of each entry, in order. `replica.refuse(message, error)` is called if the node stops because it
         could not apply the next entry.
 
-        Exceptions of `guest`, `settle`, `refuse` and signal handlers end the simulation and are raised here. So are
-        those of `apply` that are not an Exception. Raises RaftError for a fault of aioraft itself.
+        Exceptions of `guest`, `settle`, `refuse` and signal handlers end the simulation and are raised here. So does a
+        BaseException of `apply` that is not an Exception. Raises RaftError for a fault of aioraft itself.
         """
     @property
     def seed(self, /) -> int:
@@ -647,8 +648,8 @@ def listeners(port: SupportsIndex) -> str:
 
 def read_backup(file: "str", other: "bool" = False) -> Chunks:
     """
-    Return the chunks of the first group's application in a backup, after checking every byte, or with `other` those of the
-    first one of the other groups. Private: use `aioraft export`.
+    Check every byte of a backup, and return the chunks of the application's state in the first group. With `other`,
+    return those of the next group in the backup instead. Private: use `aioraft export`.
 
     Releases the GIL. Raises RaftError if the backup is incomplete or damaged, or has no other group.
     """
@@ -665,8 +666,8 @@ def recorded(data_dir: "str") -> dict[str, Any] | None:
 def recover(data_dir: "str", *, foresee: "bool", copies: "str | None" = None) -> dict[str, Any]:
     """
     Make the node of a data directory the only member of its cluster. With `foresee`, change nothing, and return what
-    this would do. A copy of the directory is kept in the folder `copies`, or beside it. The result has the keys of
-    `aioraft recover --json`. Private: use `aioraft recover`.
+    this would do. A copy of the directory is kept in the folder `copies`; with None, beside the directory. The result
+    has the keys of `aioraft recover --json`. Private: use `aioraft recover`.
 
     Releases the GIL. Raises RaftError if it cannot be done; nothing has changed then.
     """

@@ -649,7 +649,8 @@ class MemStorage:
         """
     def take_entries_context(self, /) -> EntriesContext | None:
         """
-        Return the context of the last call that has failed in this way, for `RawNode.on_entries_fetched`.
+        Return the context of the last call of `entries` that `trigger_log_unavailable` made fail, for
+        `RawNode.on_entries_fetched`.
         """
     def term(self, /, index: "int") -> int:
         """
@@ -812,7 +813,7 @@ class Progress:
         """
     def become_snapshot(self, /, index: "int") -> None:
         """
-        Wait until a snapshot of this index has arrived.
+        Change to the snapshot state: send no entries until the snapshot of this index has arrived.
         """
     @property
     def commit_group_id(self, /) -> int:
@@ -948,7 +949,8 @@ class ProgressTracker:
     def apply_conf(self, /, change: "ConfigChange", next_idx: "int") -> None:
         """
         Apply a change that a `Changer` has computed for this tracker. New members are sent the entries from `next_idx`
-        on. Raises `ConfChangeError` if the members have changed since.
+        on. If the members have changed since, the change is computed again for the current ones: raises
+        `ConfChangeError` if it is no longer allowed.
         """
     @property
     def conf_state(self, /) -> ConfState:
@@ -1099,8 +1101,8 @@ class Raft:
     @property
     def election_timeout(self, /) -> int:
         """
-        `Config.election_tick`: after so many ticks a leader checks that it has a majority. For as long, a node that has
-        received a message of its leader refuses votes.
+        `Config.election_tick`: the interval in ticks at which a leader checks that it has a majority. With
+        `check_quorum`, a follower refuses votes for this long after a message from its leader.
         """
     @property
     def group_commit(self, /) -> bool:
@@ -1484,9 +1486,9 @@ class RawNode:
 
     The constructor raises `ConfigInvalidError`, exceptions of `storage`, and `PanickedError` if raft-rs cannot start
     from the stored state. All methods raise exceptions of `storage` unchanged, except the `StorageError`s that raft-rs
-    handles, and `PanickedError` if raft-rs finds an invalid state. If that happens while the node changes, the node has
-    stopped, and each further call raises `PanickedError`: create another node with the same storage, as after a crash. A
-    node is not for use by several threads at the same time.
+    handles, and `PanickedError` if raft-rs finds an invalid state. If a method that changes the node raises one of
+    these, the node has stopped, and each further call raises `PanickedError`: create another node with the same
+    storage, as after a crash. A node is not for use by several threads at the same time.
     """
     def __new__(cls, /, config: Config, storage: Storage) -> RawNode: ...
     def __repr__(self, /) -> str:
@@ -1521,9 +1523,8 @@ class RawNode:
     def apply_conf_change(self, /, change: "ConfChange | ConfChangeV2") -> ConfState:
         """
         Apply a committed membership change, before you pass its `Ready` to `advance`. Returns the new members, which
-        you must store. Raises `ConfChangeError` if the change is not allowed: then it has no effect on any node. Raises
-        it also if this node does not know the members before the change, because it was started without members and has
-        received no snapshot.
+        you must store. Raises `ConfChangeError` if the change is not allowed: then it has no effect on any node. Also
+        raises it if this node knows no members yet, because it was started without any and has received no snapshot.
         """
     def campaign(self, /) -> None:
         """
@@ -1609,7 +1610,7 @@ class RawNode:
         """
     def step(self, /, message: Message) -> None:
         """
-        Process a message from another node. Raises `StepLocalMessageError` for types that are never sent,
+        Process a message from another node. Raises `StepLocalMessageError` for types that nodes never send each other,
         `StepPeerNotFoundError` for an answer from a node that is not a member, and `ProposalDroppedError`.
         """
     @property
