@@ -5,7 +5,7 @@ It reads commands from standard input, each a line of JSON:
 - `{"load": {...}}`: measure calls (load.py). bench_calls.py has the names for `what`.
 - `{"fill": true}`: put a value under each key of the `Dict`.
 - `{"repeat": {"calls": ..., "in_flight": ...}}`: propose without measuring.
-- `{"steady": true}`: propose one value after the other until the end.
+- `{"steady": in_flight}`: propose until the end.
 
 It writes to standard output: `{"leader": ..., "term": ...}` after each change, `{"ready": true}`, the results of a load
 as `{"found": {...}}`, `{"repeated": calls}`, `{"filled": keys}`, and with `steady`
@@ -17,6 +17,7 @@ from __future__ import annotations
 import argparse
 import array
 import asyncio
+import contextlib
 import json
 import time
 from collections.abc import Callable
@@ -68,13 +69,18 @@ class TimedLoop(asyncio.SelectorEventLoop):
         return {"drain_p999_ms": percentile_ms(held_s, 0.999), "drain_cpu_p999_ms": percentile_ms(ran_s, 0.999)}
 
 
-async def steady(node: aioraft.Node[int]) -> None:
+async def steady(node: aioraft.Node[int], in_flight: int) -> None:
     newest = 0
-    while True:
-        term = await node.propose(bytes(64), timeout=None)
-        if term > newest:
-            newest = term
-            send({"first": {"term": term, "done_at": time.monotonic()}})
+
+    async def client() -> None:
+        nonlocal newest
+        while True:
+            with contextlib.suppress(aioraft.AppliedWithoutResultError):  # this node has caught up by a snapshot
+                if (term := await node.propose(bytes(64), timeout=None)) > newest:
+                    newest = term
+                    send({"first": {"term": term, "done_at": time.monotonic()}})
+
+    await asyncio.gather(*(client() for _ in range(in_flight)))
 
 
 async def repeat(node: aioraft.Node[int], *, calls: int, in_flight: int) -> None:
@@ -126,7 +132,7 @@ async def main(loop: TimedLoop, options: argparse.Namespace) -> None:
             elif "repeat" in command:
                 await repeat(node, **command["repeat"])
             else:
-                background.append(tasks.create_task(steady(node)))
+                background.append(tasks.create_task(steady(node, command["steady"])))
         for task in background:
             task.cancel()
 

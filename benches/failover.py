@@ -28,18 +28,28 @@ SETTLE_S = 2.0
 class Aioraft:
     """A cluster of aioraft. Each node makes its own proposals."""
 
-    def __init__(self, stack: AsyncExitStack, folder: pathlib.Path, count: int) -> None:
+    def __init__(self, stack: AsyncExitStack, folder: pathlib.Path, options: argparse.Namespace) -> None:
         self._folder = folder
-        self._members = stack.enter_context(reserved_addresses(count))
+        self._options = options
+        self._members = stack.enter_context(reserved_addresses(options.nodes))
         self.callers: dict[int, Child] = {}
         """The proposing process of each node. Its message `first` has the time of the first answer in a term."""
         stack.push_async_callback(self._end)
 
     async def start(self, number: int) -> None:
-        node = self.callers[number] = aioraft_node(number, self._members, self._folder)
+        node = self.callers[number] = aioraft_node(number, self._members, self._folder, "--snapshots")
         await node.__aenter__()
         await node.expect("ready")
-        node.send(steady=True)
+        node.send(steady=self._options.in_flight)
+
+    async def start_clients(self, stack: AsyncExitStack) -> list[Child]:
+        """Start the process with the clients, if there are any."""
+        if not self._options.clients:
+            return []
+        command = (sys.executable, str(HERE / "steady_clients.py"), str(self._options.clients), *self._members.values())
+        clients = await stack.enter_async_context(Child(*command, log=self._folder / "clients.log"))
+        await clients.expect("ready")
+        return [clients]
 
     async def kill(self, number: int) -> None:
         await self.callers[number].kill()
@@ -52,10 +62,10 @@ class Aioraft:
 class Etcd:
     """A cluster of etcd with a client for each server."""
 
-    def __init__(self, stack: AsyncExitStack, folder: pathlib.Path, count: int) -> None:
+    def __init__(self, stack: AsyncExitStack, folder: pathlib.Path, options: argparse.Namespace) -> None:
         self._folder = folder
-        self._peers = stack.enter_context(reserved_addresses(count))
-        self._clients = stack.enter_context(reserved_addresses(count))
+        self._peers = stack.enter_context(reserved_addresses(options.nodes))
+        self._clients = stack.enter_context(reserved_addresses(options.nodes))
         self._servers: dict[int, Child] = {}
         self.callers: dict[int, Child] = {}
         stack.push_async_callback(self._end)
@@ -77,7 +87,7 @@ class Etcd:
             await child.kill()
 
 
-Contender = Callable[[AsyncExitStack, pathlib.Path, int], Aioraft | Etcd]
+Contender = Callable[[AsyncExitStack, pathlib.Path, argparse.Namespace], Aioraft | Etcd]
 
 
 async def unavailable_s(caller: Child, killed_at: float) -> float:
@@ -87,21 +97,22 @@ async def unavailable_s(caller: Child, killed_at: float) -> float:
     return float(first["done_at"] - killed_at)
 
 
-async def kill_leaders(contender: Contender, folder: pathlib.Path, count: int, kills: int) -> list[list[float]]:
+async def kill_leaders(contender: Contender, folder: pathlib.Path, options: argparse.Namespace) -> list[list[float]]:
     """Return for each kill how long the other nodes were unavailable, in seconds and sorted."""
     pauses_s = []
     async with AsyncExitStack() as stack:
-        cluster = contender(stack, folder, count)
-        await asyncio.gather(*(cluster.start(number) for number in range(1, count + 1)))
-        for number in range(kills):
+        cluster = contender(stack, folder, options)
+        await asyncio.gather(*(cluster.start(number) for number in range(1, options.nodes + 1)))
+        clients = await cluster.start_clients(stack) if isinstance(cluster, Aioraft) else []
+        for number in range(options.kills):
             await agreed_leader(cluster.callers.values())
             await asyncio.sleep(SETTLE_S)
             leader = await agreed_leader(cluster.callers.values())
-            others = [caller for other, caller in cluster.callers.items() if other != leader]
+            others = [caller for other, caller in cluster.callers.items() if other != leader] + clients
             killed_at = time.monotonic()
             await cluster.kill(leader)
             pauses_s.append(sorted(await asyncio.gather(*(unavailable_s(caller, killed_at) for caller in others))))
-            print(f"kill {number + 1} of {kills}: {pauses_s[-1][0] * 1000:.0f} ms", file=sys.stderr)
+            print(f"kill {number + 1} of {options.kills}: {pauses_s[-1][0] * 1000:.0f} ms", file=sys.stderr)
             await cluster.start(leader)
     return pauses_s
 
@@ -113,14 +124,15 @@ def row(who: str, pauses_s: Sequence[float]) -> tuple[object, ...]:
 async def main(options: argparse.Namespace) -> None:
     about = machine()
     contenders: dict[str, Contender] = {"aioraft": Aioraft}
-    if why := etcd_missing():
+    is_loaded = options.in_flight > 1 or options.clients > 0
+    if why := "it is measured only without load" if is_loaded else etcd_missing():
         print(f"etcd is left out: {why}", file=sys.stderr)
     else:
         contenders["etcd"] = Etcd
     found, rows = {}, []
     for who, contender in contenders.items():
         with tempfile.TemporaryDirectory(dir=options.dir, prefix=".bench-") as folder:
-            pauses_s = found[who] = await kill_leaders(contender, pathlib.Path(folder), options.nodes, options.kills)
+            pauses_s = found[who] = await kill_leaders(contender, pathlib.Path(folder), options)
         rows += [row(who, [each[0] for each in pauses_s]), row(f"{who}, all others", [each[-1] for each in pauses_s])]
     print(f"kill -9 of the leader of {options.nodes} to the next answer, {options.kills} times, in milliseconds:\n")
     print(table(("", "median", "p90", "p99", "longest"), rows))
@@ -132,6 +144,8 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--kills", type=int, default=40)
     parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--in-flight", type=int, default=1, help="proposals of each node")
+    parser.add_argument("--clients", type=int, default=0, help='the slowest one counts among "all others"')
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
     asyncio.run(main(parser.parse_args()))

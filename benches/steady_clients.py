@@ -1,0 +1,36 @@
+"""Clients that each propose one value after the other: `python steady_clients.py COUNT ADDRESS...`.
+
+It writes the messages `ready` and `first` of bench_node.py; `first` when every client has had an answer in a new term.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+import time
+
+import aioraft
+from load import send
+
+
+async def main(count: int, addresses: list[str]) -> None:
+    terms, reported = [0] * count, 0
+
+    async def propose(number: int, client: aioraft.Client) -> None:
+        nonlocal reported
+        while True:
+            with contextlib.suppress(aioraft.AppliedWithoutResultError):
+                terms[number] = await client.propose(bytes(64), timeout=None)
+            if terms[number] > reported and min(terms) > reported:
+                reported = min(terms)
+                send({"first": {"term": reported, "done_at": time.monotonic()}})
+
+    async with contextlib.AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(aioraft.connect(addresses)) for _ in range(count)]
+        send({"ready": True})
+        await asyncio.gather(*(propose(number, client) for number, client in enumerate(clients)))
+
+
+if __name__ == "__main__":
+    asyncio.run(main(int(sys.argv[1]), sys.argv[2:]))
