@@ -56,7 +56,7 @@ async def failover(folder: pathlib.Path) -> float:
         nodes = (await aioraft_nodes(stack, folder)).children
         leader = nodes.pop(await agreed_leader(nodes.values()))
         other = next(iter(nodes.values()))
-        other.send(steady=True)
+        other.send(steady=1)
         before = await other.expect("first")
         killed_at = time.monotonic()
         await leader.kill()

@@ -172,6 +172,15 @@ impl World {
         if self.rng.u32(0..4) > 0 {
             self.mark(&mut changes, &members, token);
         }
+        for change in &mut changes {
+            // Otherwise a member that is added again would keep its metadata, with the number of an earlier call.
+            match change {
+                Change::AddLearner { id: 1.., member } if member.metadata.is_empty() => {
+                    member.metadata.insert("call".to_owned(), "unknown".to_owned());
+                }
+                _ => {}
+            }
+        }
         self.trace.note(self.now, &[23, token, machine as u64], || {
             format!("the operator on machine {machine}: call {token}, {changes:?}, until {deadline:?}")
         });

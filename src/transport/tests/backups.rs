@@ -143,14 +143,14 @@ fn a_stale_backup_that_is_given_up_does_not_replace_the_last_one() {
     run(async {
         let home = tempfile::tempdir().unwrap();
         let (file, is_given_up) = (home.path().join("backup"), Arc::new(AtomicBool::new(false)));
-        std::fs::write(&file, "the last backup").unwrap();
+        download(&file, Scope::All, |_, _| None).await.unwrap();
         let gives_up = |node: NodeId, ask: &AdminAsk| {
             is_given_up.store(node == 2, Ordering::Relaxed);
             refused(ProblemKind::Refused, "it is elsewhere").filter(|_| matches!(ask, AdminAsk::GroupBackup(_)))
         };
         let error = download_until(&file, Scope::Stale, is_given_up.clone(), gives_up).await.unwrap_err();
         assert!(error.to_string().contains("given up"), "{error}");
-        assert_eq!(std::fs::read(&file).unwrap(), b"the last backup");
+        assert_eq!(backup::open(&file).unwrap().groups().count(), 3);
     });
 }
 
