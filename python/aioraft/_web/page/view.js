@@ -118,10 +118,10 @@ function asReported(peer, reporter, { live, names }) {
 // `until`, when the last node lost it: Infinity if it still leads, null if that is not known.
 function leaderships(known, streams) {
   const terms = new Map();
-  for (const { node, leaderships: terms } of known) {
-    for (const [place, { at, term, leader }] of terms.entries()) {
+  for (const { node, leaderships: reported } of known) {
+    for (const [place, { at, term, leader }] of reported.entries()) {
       if (leader == null) continue;
-      const until = terms[place + 1]?.at ?? lastSeen(node, streams);
+      const until = reported[place + 1]?.at ?? lastSeen(node, streams);
       const before = terms.get(term);
       terms.set(term, { term, leader, at: Math.min(at, before?.at ?? at), until: latest(until, before?.until) });
     }
