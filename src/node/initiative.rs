@@ -63,7 +63,8 @@ impl Initiative<'_> {
             let is_gone = **id != me && !(self.is_connected)(**id);
             let is_here = !member.address.is_empty() && member.address == *advertised;
             let is_same = member.metadata.get(NAME).map_or(is_here, |known| known == name);
-            is_gone && (is_same || mutants::on(Mutant::DisplaceAnybody))
+            // The leader removes one that is leaving, which has no vote. That can wait for a group that has lost its majority.
+            is_gone && member.leaves_since == 0 && (is_same || mutants::on(Mutant::DisplaceAnybody))
         });
         let gone = namesakes.map(|(id, _)| Change::Remove(*id));
         Some(std::iter::once(Change::Promote(me)).chain(gone).collect())
