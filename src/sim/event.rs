@@ -119,6 +119,8 @@ pub enum MachineEvent<'a> {
     Follow { term: u64, last: u64, peers: &'a [crate::engine::Follower] },
     /// The process or its application was paused, and continues now.
     WasHeldUp,
+    /// A link of this machine becomes slow.
+    LinkSlows,
     /// An application requests a lock.
     WantsLock { name: u64 },
     /// The application holds the lock with this fencing token, and may rely on it up to the time `until`.

@@ -71,6 +71,7 @@ impl World {
             Fault::SlowLink { one, other, delay, lasts } => {
                 self.wires.link(one, other).delay = delay;
                 self.wires.link(other, one).delay = delay;
+                [one, other].into_iter().for_each(|machine| self.report(machine, &MachineEvent::LinkSlows));
                 self.schedule(self.now + lasts, Happening::FaultEnds(number));
             }
             Fault::Loss { per_mille, lasts } => {

@@ -282,7 +282,7 @@ pub struct Plan {
 
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus still stands for the plan with which it failed.
-pub const EDITION: u32 = 25;
+pub const EDITION: u32 = 26;
 
 impl Plan {
     /// The plan of `seed`.
@@ -739,6 +739,10 @@ impl Plan {
     /// timeout, and other clients write to the same objects meanwhile.
     fn draw_late_answers(&mut self, rng: &mut Rng) {
         (self.hasty_reads, self.think, self.clients) = (true, 50 * MS, 3);
+        if self.edition >= 26 {
+            // With the smallest messages, a follower gets these clients' entries no faster than they come.
+            self.tuning.max_message_bytes = self.tuning.max_message_bytes.max(16 << 10);
+        }
         let timeout = self.tuning.election_timeout.as_nanos() as Time;
         for at in (5 * SECOND..HEALED - 9 * SECOND).step_by(8 * SECOND as usize) {
             let far = rng.usize(0..self.nodes);
@@ -1103,6 +1107,7 @@ mod tests {
         assert_eq!(drawn(23), drawn(22));
         assert_eq!(drawn(24), drawn(22));
         assert_eq!(drawn(25), 0x919099561cd2a4aa);
-        assert_eq!(EDITION, 25, "a new edition wants a line of its own here");
+        assert_eq!(drawn(26), drawn(25));
+        assert_eq!(EDITION, 26, "a new edition wants a line of its own here");
     }
 }

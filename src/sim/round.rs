@@ -346,8 +346,9 @@ impl World {
         let id = process.id;
         self.trace.note(self.now, &[22, machine as u64], || format!("node {id}: by itself {changes:?}"));
         // A member with `leaves_since` is not displaced: the operator has removed it, and it leaves its groups first.
+        // A new leader may have applied its removal in this same round.
         let members = &process.node.replica.engine.membership().members;
-        let leaves = |id: &NodeId| members.get(id).is_some_and(|member| member.leaves_since > 0);
+        let leaves = |id: &NodeId| members.get(id).is_none_or(|member| member.leaves_since > 0);
         for change in changes {
             match change {
                 Change::Remove(id) if !leaves(id) => {

@@ -19,7 +19,8 @@ const COMMAND_BYTES_MIN: u64 = 104;
 /// progress, and one may have failed.
 const ENTRIES_SPARE: u64 = 100;
 
-/// A log that is too long must shrink within this time, also while the leader keeps entries for a slow follower.
+/// A log that is too long must shrink within this time, also while the leader keeps entries for a slow follower. The time
+/// begins anew when a link becomes slow, because such faults can follow each other for longer.
 const COMPACTED_WITHIN: Time = 20 * SECOND;
 
 pub struct Bounds {
@@ -71,7 +72,7 @@ impl Checker for Bounds {
     }
 
     fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
-        if matches!(event, MachineEvent::Started { .. } | MachineEvent::WasHeldUp) {
+        if matches!(event, MachineEvent::Started { .. } | MachineEvent::WasHeldUp | MachineEvent::LinkSlows) {
             self.long_since.remove(&scene.machine);
         }
         let MachineEvent::Held { sizes, open_calls } = event else { return Ok(()) };
