@@ -64,7 +64,12 @@ async def main(connections: int, keys: int, addresses: list[str]) -> None:
         for client in clients:
             await client.put(KEY, b"")
         send({"ready": True})
-        kinds = {"propose": puts, "put": functools.partial(spread_puts, keys=keys), "read": gets, "lock": locks}
+        kinds: dict[str, Callable[[aetcd.Client], Call]] = {
+            "propose": puts,
+            "put": functools.partial(spread_puts, keys=keys),
+            "read": gets,
+            "lock": locks,
+        }
         await run_loads({what: [calls(client) for client in clients] for what, calls in kinds.items()})
 
 

@@ -725,8 +725,8 @@ class Schema:
         """Return the table for an assigned table or mapping. Snapshots and the declared type need a `Table`."""
         if not isinstance(value, Mapping):
             raise TypeError(f"{self._kind}.{name} is a Table, and cannot be {kind_of(value)}: assign a dict or a Table")
-        rows = cast("Mapping[Any, Any]", value)
-        table = rows if isinstance(rows, Table) else Table[Any, Any]()
+        rows: Any = value
+        table: Table[Any, Any] = rows if isinstance(value, Table) else Table()
         if target._home is not UNATTACHED:
             table._belong_to(target._home, self.tables[name])
         if table is not rows:
