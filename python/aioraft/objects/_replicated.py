@@ -723,9 +723,9 @@ class Schema:
 
     def _as_table(self, target: Replicated, name: str, value: object) -> Table[Any, Any]:
         """Return the table for an assigned table or mapping. Snapshots and the declared type need a `Table`."""
+        rows: Any = value
         if not isinstance(value, Mapping):
             raise TypeError(f"{self._kind}.{name} is a Table, and cannot be {kind_of(value)}: assign a dict or a Table")
-        rows: Any = value
         table: Table[Any, Any] = rows if isinstance(value, Table) else Table()
         if target._home is not UNATTACHED:
             table._belong_to(target._home, self.tables[name])
