@@ -56,12 +56,12 @@ pub enum RestoreError {
     Random(getrandom::Error),
     /// The clock of this machine is wrong.
     #[error(
-        "the clock of this machine is wrong, {0} seconds since 1970: set it first, because the restored cluster counts on \
-         from the date"
+        "the clock of this machine is wrong, {0} seconds since 1970: set it first, because the first index of \
+         the restored log is derived from the date"
     )]
     Clock(u64),
     /// The backup's index or term is higher than any cluster can reach.
-    #[error("{}: it is of entry {index} in term {term}, and none can be: it is no backup of a cluster's", file.display())]
+    #[error("{}: no cluster can reach its entry {index} in term {term}: it is no backup", file.display())]
     Place {
         /// The backup.
         file: PathBuf,

@@ -140,7 +140,7 @@ pub struct Durable {
 pub struct DurableReadies {
     /// The highest number.
     pub through: u64,
-    /// The snapshot that the log names since then.
+    /// The last snapshot that these writes have recorded in the log, if any (rule D1).
     pub snapshot: Option<SnapshotName>,
 }
 
@@ -190,7 +190,8 @@ pub enum Packet {
     Reject(GroupId, Rejected),
     /// The sender's stage of forming the cluster, and the members that it knows.
     Formation(Vec<u8>),
-    /// The sender's disk holds everything committed up to this index, or up to this batch of [`crate::ids::WHOLE_LOG`].
+    /// The sender's disk holds everything committed in this group up to this index. If the group is
+    /// [`crate::ids::WHOLE_LOG`], the number is that of the last durable write batch in the log of all groups.
     Durable(GroupId, u64),
     /// The load of all groups that the sender leads.
     Load(u64),

@@ -184,7 +184,7 @@ impl World {
 
     /// A process crashes between two steps.
     pub(super) fn crash(&mut self, machine: MachineId, mut process: Box<Process>, kind: Crash) {
-        // A round sends its messages at its end, or earlier if there are many.
+        // The messages of the interrupted round may have left already: a real node sends early if there are many.
         if self.rng.bool() {
             self.flush(&mut process);
         }

@@ -65,7 +65,7 @@ impl World {
         self.report(machine, &MachineEvent::Members(standpoint));
     }
 
-    /// The newest members that any formed node knows, or the founders if no node is formed yet.
+    /// The latest membership that any formed node knows, or the founders if no node is formed yet.
     pub(super) fn newest_members(&self) -> Newest {
         let processes =
             self.machines.iter().filter(|machine| !machine.has_old_disk).filter_map(|it| it.process.as_ref());
@@ -117,7 +117,7 @@ impl World {
         machines.filter(|machine| machine.runs && !machine.is_written_off).any(|machine| machine.node == id)
     }
 
-    /// Nodes that joined by name, have had the time to get a vote, and have none.
+    /// Members that joined by name and, according to their own state, still wait to become voters.
     pub(super) fn lack_votes(&self, newest: &Newest) -> Vec<NodeId> {
         let machines = self.machines[..self.plan.machines()].iter().filter(|machine| !machine.is_written_off);
         let named = machines.filter_map(|machine| machine.process.as_ref()).filter(|process| process.name.is_some());

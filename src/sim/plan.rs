@@ -75,7 +75,7 @@ pub enum PlannedChange {
     Replace,
     /// Several promotions, demotions and removals in one change.
     Several,
-    /// A change that affects no vote.
+    /// A change of a member's metadata, or an impossible change, which must be refused.
     Note,
 }
 
@@ -698,8 +698,8 @@ impl Plan {
         }
     }
 
-    /// Leaves a single voter, which loses power again and again while its disk is slow: usually in a term that only its
-    /// learners know.
+    /// Leaves a single voter, which loses power again and again while its disk is slow: usually before its new term is
+    /// durable, though its learners may know that term already.
     fn draw_lonely_leaders(&mut self, rng: &mut Rng) {
         (self.think, self.troubled_changes) = (50 * MS, false);
         self.faults.clear();

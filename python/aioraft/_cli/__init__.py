@@ -113,7 +113,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _parse(typed: list[str]) -> argparse.Namespace:
     parser, names = _parser(typed), [name for names in _MODULES.values() for name in names]
     if typed and not typed[0].startswith("-") and typed[0] not in names:
-        parser.typed = typed[:1]  # its options are unknown as well, which says less
+        parser.typed = typed[:1]  # otherwise `error` would report an unknown option instead of the command
         parser.error(f"there is no command {typed[0]!r}{near(typed[0], names) or ': see aioraft --help'}")
     parsed, unknown = parser.parse_known_args(typed)
     if unknown:

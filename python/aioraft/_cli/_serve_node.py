@@ -251,7 +251,7 @@ def _first_signal() -> asyncio.Future[None]:
     loop = asyncio.get_running_loop()
     ending: asyncio.Future[None] = loop.create_future()
     numbers = [signal.SIGTERM, signal.SIGINT]
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as it is under nohup
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # under nohup it is ignored, and stays so
         numbers.append(signal.SIGHUP)
 
     def take() -> None:
@@ -575,7 +575,7 @@ def _encoded(result: Any) -> bytes:
 
 
 def seconds_of(signature: Signature) -> set[str]:
-    """Return the names of the arguments in seconds: no other arguments of ready-made objects are floats."""
+    """Return the names of the arguments that are durations. In ready-made objects, these are the only floats."""
     types = {name: plain_types(hint) for name, hint in signature.hints.items()}
     return {name for name, taken in types.items() if float in taken and str not in taken}  # `Any` includes str
 
@@ -650,7 +650,7 @@ def _describe_keys(own: Mapping[str, Any]) -> dict[str, Any]:
     }
     put = [
         _parameter("ttl", _SECONDS, "The key is deleted after this time in seconds."),
-        _parameter("condition", condition, "Write only if this is the current value, or if there is none."),
+        _parameter("condition", condition, "Write only if the value is `expected`; with `absent`, only a new key."),
     ]
     values = {"anyOf": [{"type": "object", "additionalProperties": _TEXT}, {"type": "array", "items": _TEXT}]}
     return {

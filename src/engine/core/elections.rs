@@ -77,8 +77,8 @@ impl Engine {
         if raft.state == StateRole::Leader || is_early || !raft.promotable() {
             self.raw.tick();
         } else {
-            // The tick counts even if `campaign` refuses: with a low count, raft-rs refuses pre-votes as long as it
-            // remembers a leader, even one that has failed.
+            // `election_elapsed` is reset only if the campaign starts. While it is below the election timeout, raft-rs
+            // refuses the pre-votes of others as long as it remembers a leader, even one that has failed.
             self.raw.raft.election_elapsed += 1;
             if self.campaign() {
                 self.raw.raft.election_elapsed = 0;

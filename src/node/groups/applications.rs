@@ -70,7 +70,7 @@ impl Node {
                     it.application = Application::Closed;
                     it.end_calls(&mut self.outputs);
                     it.clients = None;
-                    // Without an application, a new member of the group gets the log.
+                    // Without an application no snapshot can be taken, so a new member catches up from the log.
                     it.replica.engine.set_snapshots_possible(false);
                     self.outputs.push_back(Output::CloseGroup { group, reason: None });
                     self.groups.served.remove(&group);

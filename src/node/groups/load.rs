@@ -31,7 +31,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Begins with a start of the node, whose log is committed through `replayed_through`.
+    /// A load of zero. Commands through the index `replayed_through` were committed before the start, and add no load.
     pub fn new(replayed_through: u64) -> Self {
         Self { replayed_through, ..Self::default() }
     }

@@ -153,7 +153,7 @@ impl Node {
         if engine.leader().0 != Some(self.id) || !table.has_placements() {
             return unreached.clear();
         }
-        // This node may have been out of reach itself, before it became the leader.
+        // An absence counts only from when this node leads: before that, it may have been the one out of reach.
         let voters = engine.conf_state().voters;
         let is_reached = |id: NodeId| id == self.id || routes.is_connected(id);
         unreached.retain(|id, _| voters.contains(id) && !is_reached(*id));

@@ -52,7 +52,7 @@ TESTS: dict[str, tuple[str, ...]] = {
     "50,000 locks are held, renewed and lost at once": (
         "test_the_work_for_fifty_thousand_locks_is_done_in_small_pieces",
     ),
-    "`apply` raises MemoryError, RecursionError, OSError, a group with one of them, or a BaseException that is no `Exception`": (
+    "`apply` raises MemoryError, RecursionError, OSError, an `ExceptionGroup` with one of them, or a BaseException that is no `Exception`": (
         "test_what_stops_one_replica_stops_no_other",
         "test_an_entry_that_stopped_a_node_is_applied_after_its_restart",
     ),
@@ -103,7 +103,7 @@ TESTS: dict[str, tuple[str, ...]] = {
         "engine::tests::hostile::*",
         "driver::tests::a_panic_of_the_engine_stops_the_node_as_a_whole_and_leaves_its_files_as_they_were",
     ),
-    "`members` has a wrong address for the node itself, or the node's own for another one": (
+    "`members` has a wrong address for the node itself, or this node's address for a peer": (
         "test_a_node_that_lists_itself_under_another_address_is_told",
     ),
     "addresses change, even all at once": ("test_a_cluster_goes_on_where_all_its_addresses_change_at_once",),
