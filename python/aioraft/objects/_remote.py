@@ -344,7 +344,8 @@ def ask_query(target: str, query: str, arguments: bytes) -> bytes:
 class _Question:
     """An unsent question of `JointAdmission`: its commands, and the futures of their callers."""
 
-    def __init__(self) -> None:
+    def __init__(self, seconds: float | None) -> None:
+        self.seconds = seconds
         self.entries: list[bytes] = []
         self.callers: list[asyncio.Future[bool]] = []
         self.bytes = 0
@@ -361,8 +362,8 @@ class JointAdmission:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._loop = asyncio.get_running_loop()
-        self._unsent: dict[float | None, _Question] = {}
-        """The unsent questions, by the timeout of their commands."""
+        self._newest: _Question | None = None
+        """The last question, until it is sent. Commands join no earlier one, so that they keep their order."""
 
     def admits(self, entry: bytes, seconds: float | None) -> asyncio.Future[bool]:
         """Return a future that says whether an entry with this data may be proposed. It can fail only with
@@ -370,23 +371,23 @@ class JointAdmission:
         """
         loop = asyncio.get_running_loop()
         caller: asyncio.Future[bool] = loop.create_future()
-        if len(entry) > _QUESTION_BYTES or loop is not self._loop:  # for another loop, the core raises the error
+        if loop is not self._loop:  # the core raises the error
             caller.set_result(False)
             return caller
-        question = self._unsent.get(seconds)
-        if question is None or question.bytes + len(entry) > _QUESTION_BYTES:
-            question = self._unsent[seconds] = _Question()
-            loop.call_soon(self._send, question, seconds)
+        question = self._newest
+        if question is None or question.seconds != seconds or question.bytes + len(entry) > _QUESTION_BYTES:
+            question = self._newest = _Question(seconds)
+            loop.call_soon(self._send, question)
         question.entries.append(entry)
         question.callers.append(caller)
         question.bytes += len(entry)
         return caller
 
-    def _send(self, question: _Question, seconds: float | None) -> None:
-        if self._unsent.get(seconds) is question:
-            del self._unsent[seconds]
+    def _send(self, question: _Question) -> None:
+        if self._newest is question:
+            self._newest = None
         try:
-            answer = self._core.query(encoder()(("entries", question.entries)), OBJECT, True, seconds)
+            answer = self._core.query(encoder()(("entries", question.entries)), OBJECT, True, question.seconds)
         except RaftError as error:
             answer = self._loop.create_future()
             answer.set_exception(error)

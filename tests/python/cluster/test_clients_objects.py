@@ -86,6 +86,14 @@ async def test_concurrent_commands_share_a_question(cluster: Cluster[Any]) -> No
         assert client.metrics().reads.answered == before + 1
 
 
+async def test_concurrent_commands_keep_their_order_whatever_their_size_and_timeout(cluster: Cluster[Any]) -> None:
+    async with connect(cluster) as client:
+        jobs = Queue[str].on(client, "jobs")
+        await jobs.clear()  # every voter has reported its commands
+        await asyncio.gather(jobs.put("a"), jobs.put("b" * 70_000), jobs.put("c", timeout=None), jobs.put("d"))
+        assert [(await jobs.get()).item[0] for _ in range(4)] == ["a", "b", "c", "d"]
+
+
 async def test_of_concurrent_commands_only_those_fail_that_would_stop_the_nodes(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         prices, nothing = Dict[Any].on(client, "prices"), Counter.on(client, "nothing")
