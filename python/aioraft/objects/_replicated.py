@@ -726,11 +726,13 @@ class Schema:
         rows: Any = value
         if not isinstance(value, Mapping):
             raise TypeError(f"{self._kind}.{name} is a Table, and cannot be {kind_of(value)}: assign a dict or a Table")
-        table: Table[Any, Any] = rows if isinstance(value, Table) else Table()
+        if rows is getattr(target, name, None):
+            return cast("Table[Any, Any]", rows)
+        # A new table stays the same object. That of another field is copied, as a snapshot would.
+        table: Table[Any, Any] = rows if isinstance(value, Table) and rows._is_new() else Table()
         if target._home is not UNATTACHED:
             table._belong_to(target._home, self.tables[name])
-        if table is not rows:
-            table.update(rows)
+        table.update(dict(rows))  # in the declared type
         return table
 
     def check(self, target: Replicated) -> None:

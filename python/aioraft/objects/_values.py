@@ -96,6 +96,7 @@ class Table(MutableMapping[K, V]):
         "_changed",
         "_checksums",
         "_gone",
+        "_has_floats",
         "_home",
         "_is_rewritten",
         "_read",
@@ -111,7 +112,7 @@ class Table(MutableMapping[K, V]):
         self._checksums = RowDigest()
         self._read: Callable[[bytes], V] = decoder(Any)
         self._write = writer(Any)
-        self._is_rewritten = False
+        self._has_floats = self._is_rewritten = False
         self._sizes = 0  # counts additions and removals of keys
         # While a snapshot reads `_rows`, changes are kept in the attributes below, and moved to `_rows` afterwards.
         self._reader: weakref.ref[Generator[Rows, None, None]] | None = None
@@ -129,6 +130,8 @@ class Table(MutableMapping[K, V]):
         if type(key) is not str and type(key) is not int:
             raise TypeError(f"a key of a Table is a str or an int, not {type(key).__name__}")
         data = self._write(value)
+        if self._has_floats and type(value) is not float:
+            data = self._rewritten(data)  # as after a restore: otherwise an `int` would give replicas different digests
         if self._home.is_frozen:
             raise changed_outside("a Table")
         if self._reader is None:
@@ -217,10 +220,15 @@ class Table(MutableMapping[K, V]):
 
     # Snapshots
 
+    def _is_new(self) -> bool:
+        """Whether it belongs to no object of a node."""
+        return self._home is _UNFROZEN
+
     def _belong_to(self, home: Any, hint: Any) -> None:
         """Hold values of the type `hint`. They must not change while `home` is frozen."""
         self._home = home
-        self._is_rewritten = hint is not Any and (nests(hint) or has_floats(hint))
+        self._has_floats = hint is not Any and has_floats(hint)
+        self._is_rewritten = self._has_floats or (hint is not Any and nests(hint))
         self._read, self._write = decoder(hint), writer(hint)
 
     def _snapshot(self) -> Generator[Rows, None, None]:

@@ -290,6 +290,32 @@ async def test_a_command_can_replace_a_table(tmp_path: pathlib.Path, *, as_table
         assert await Catalogue.on(await cluster.restart(1), "shop").total() == 5
 
 
+class Accounts(aioraft.Replicated):
+    today: Table[str, float]
+    yesterday: Table[str, float]
+
+    @aioraft.command
+    def close_day(self) -> None:
+        self.yesterday = self.today
+        self.today["ann"] = len(self.today)  # an int
+
+
+@pytest.mark.asyncio
+async def test_tables_are_the_same_before_and_after_a_restore(tmp_path: pathlib.Path) -> None:
+    def seen(accounts: Accounts) -> object:
+        return [(dict(table), table._digest()) for table in (accounts.today, accounts.yesterday)]
+
+    async with Cluster(1, lambda: Objects({"bank": Accounts()}), data_dir=tmp_path) as cluster:
+        before = Accounts.on(cluster.nodes[0], "bank")
+        await before.close_day()
+        await before.close_day()
+        assert (before.today, before.yesterday) == ({"ann": 1}, {"ann": 0})
+        await cluster.nodes[0].snapshot()
+        node = await cluster.restart(1)
+        await node.ready()
+        assert seen(Accounts.on(node, "bank")) == seen(before)
+
+
 def test_an_empty_state_machine_beside_objects_is_the_nodes() -> None:
     class Sized(Kept):
         def __len__(self) -> int:
