@@ -1,7 +1,7 @@
 //! `TaskFuture`: a future that only one task awaits. `Wakeups`: resumes many of these tasks in one callback of the loop.
 //!
 //! Creating an `asyncio.Future`, scheduling its callback and running that callback take eight calls of the loop's
-//! Python functions. Under load, that costs a third of the event loop's time. A task can await any object with the
+//! Python functions. Under load, these calls limit the rate of proposals. A task can await any object with the
 //! attribute `_asyncio_future_blocking` (`asyncio.isfuture`), so `TaskFuture` has only the methods that a task uses.
 //! Code that looks at what a task awaits sees the difference: anyio also cancels a task whose result has just come.
 
