@@ -309,7 +309,7 @@ async def test_tables_are_the_same_before_and_after_a_restore(tmp_path: pathlib.
         before = Accounts.on(cluster.nodes[0], "bank")
         await before.close_day()
         await before.close_day()
-        assert (before.today, before.yesterday) == ({"ann": 1}, {"ann": 0})
+        assert (dict(before.today), dict(before.yesterday)) == ({"ann": 1}, {"ann": 0})
         await cluster.nodes[0].snapshot()
         node = await cluster.restart(1)
         await node.ready()
