@@ -410,14 +410,19 @@ impl World {
     }
 
     /// The groups of which no majority runs. A member that was removed from the cluster counts as running: it has
-    /// left its groups before.
+    /// left its groups before. If all voters that the running replicas know have been removed, the group has moved
+    /// since. It is lost if it moved to a member that does not run.
     fn lost_groups(&self, newest: &Newest, healthy: &[(MachineId, Option<Standing>)]) -> BTreeSet<GroupId> {
         let counts = |id| self.is_healthy(id) || !newest.membership.members.contains_key(&id);
         let applied = |found: &Option<(u64, ConfState)>| found.as_ref().map(|(applied, _)| *applied);
         let mut replicas = BTreeMap::new();
+        let mut on_dead_members = BTreeSet::new();
         let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
         for node in processes.map(|process| &process.node) {
-            for (group, _) in node.replica.engine.groups().iter() {
+            for (group, row) in node.replica.engine.groups().iter() {
+                if row.placement.iter().flat_map(|placement| &placement.leaving).any(|id| !counts(*id)) {
+                    on_dead_members.insert(group);
+                }
                 let found = node.group(group).map(|it| (it.engine.applied(), it.engine.conf_state()));
                 let known = replicas.entry(group).or_insert(None);
                 if applied(&found) > applied(known) {
@@ -425,9 +430,11 @@ impl World {
                 }
             }
         }
-        let lives = |found: &Option<(u64, ConfState)>| found.as_ref().is_some_and(|(_, conf)| has_quorum(conf, counts));
-        let lost = replicas.into_iter().filter(|(_, found)| !lives(found));
-        lost.map(|(group, _)| group).collect()
+        let has_moved = |conf: &ConfState| !conf.voters.iter().any(|id| newest.membership.members.contains_key(id));
+        let lives = |group, conf| has_quorum(conf, counts) && !(has_moved(conf) && on_dead_members.contains(group));
+        let lost =
+            replicas.iter().filter(|(group, found)| !found.as_ref().is_some_and(|(_, conf)| lives(*group, conf)));
+        lost.map(|(group, _)| *group).collect()
     }
 
     fn ending(&self) -> Ending {
