@@ -46,40 +46,41 @@ pub(super) fn drop_written(_: &Path) {}
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
-    use std::io::IoSliceMut;
-
-    use rustix::io::{preadv2, Errno, ReadWriteFlags};
-
     use super::*;
 
-    /// Whether the file's first page is in memory; `None` if its file system does not report that, or is one in memory.
-    fn is_cached(file: &File) -> Option<bool> {
-        const TMPFS: u64 = 0x0102_1994;
-        if rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type as u64 == TMPFS) {
-            return None;
-        }
-        match preadv2(file, &mut [IoSliceMut::new(&mut [0; 16])], 0, ReadWriteFlags::NOWAIT) {
-            Ok(_) => Some(true),
-            Err(Errno::AGAIN) => Some(false),
-            Err(_) => None,
-        }
+    /// Bytes that this thread has read from block devices; 0 if the kernel does not count them.
+    fn bytes_from_disk() -> u64 {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+        counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap_or(0)
+    }
+
+    /// Whether a file that was just written is read from the disk after `evict`.
+    ///
+    /// A read with `RWF_NOWAIT` cannot show this: it starts readahead, which a fast disk completes within the call.
+    fn is_read_from_disk(evict: impl Fn(&Path)) -> bool {
+        const CONTENT: [u8; 10_000] = [7; 10_000];
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        // The kernel keeps a page that it uses at that moment.
+        (0..100).any(|_| {
+            std::fs::write(&path, CONTENT).unwrap();
+            evict(&path);
+            let before = bytes_from_disk();
+            assert_eq!(std::fs::read(&path).unwrap(), CONTENT);
+            bytes_from_disk() - before >= CONTENT.len() as u64
+        })
     }
 
     #[test]
     fn the_next_read_is_one_of_the_disk() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("file");
-        std::fs::write(&path, [7; 10_000]).unwrap();
-        let file = File::open(&path).unwrap();
-        if is_cached(&file) != Some(true) {
-            return;
-        }
-        // The kernel keeps a page that it uses at that moment.
-        let is_dropped = (0..100).any(|_| {
-            sync_and_drop(&path).unwrap();
-            is_cached(&file) == Some(false)
+        // Not so in tmpfs, or in a sandbox that emulates the kernel.
+        let file_system_evicts = is_read_from_disk(|path| {
+            let file = File::open(path).unwrap();
+            file.sync_all().unwrap();
+            let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
         });
-        assert!(is_dropped);
-        assert_eq!(std::fs::read(&path).unwrap(), [7; 10_000]);
+        if file_system_evicts {
+            assert!(is_read_from_disk(|path| sync_and_drop(path).unwrap()));
+        }
     }
 }
