@@ -7,14 +7,12 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::mem::ManuallyDrop;
-use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use socket2::SockRef;
-use tokio::net::{TcpSocket, TcpStream};
 
 /// The write timeout by which a forked child recognises a node's sockets: 51 years. It has no effect, because these
 /// sockets never block. On Linux an accepted socket inherits it from its listener, but not on macOS.
@@ -27,13 +25,6 @@ const DESCRIPTORS: &str = if cfg!(target_os = "linux") { "/proc/self/fd" } else 
 pub(crate) fn mark(socket: &impl AsFd) {
     // If this fails, the socket still works.
     let _ = SockRef::from(socket).set_write_timeout(Some(MARK));
-}
-
-/// Connects to `endpoint`, on a socket that is already marked while it connects.
-pub(crate) async fn connect(endpoint: SocketAddr) -> io::Result<TcpStream> {
-    let socket = if endpoint.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    mark(&socket);
-    socket.connect(endpoint).await
 }
 
 /// Called in a forked child: closes all marked sockets, and `files`.

@@ -14,7 +14,7 @@ use crate::engine::NodeId;
 use crate::inherited;
 use crate::transport::client::duplex::{ClientStream, Duplex};
 use crate::transport::client::handshake::{handshake_with_host, ClientHandshakeError};
-use crate::transport::common::sockets::configure;
+use crate::transport::common::sockets::{configure, connect};
 use crate::transport::handshake::RefusalCode;
 use crate::transport::tls::certificate;
 use crate::transport::tls::secure::{self, TlsHandshakeError};
@@ -128,7 +128,7 @@ impl Dialling {
         let mut last = Unreached::Io(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
         for endpoint in endpoints {
             let reached = async {
-                let stream = within("connecting", self.connect_timeout, inherited::connect(endpoint)).await?;
+                let stream = within("connecting", self.connect_timeout, connect(endpoint)).await?;
                 configure(&stream, self.silence_timeout)?;
                 match &self.tls {
                     Some(files) => self.handshake(self.encrypt(stream, files, name).await?, endpoint).await,

@@ -2,7 +2,7 @@
 //!
 //! | module | what it is |
 //! |---|---|
-//! | `sockets` | socket options that detect a lost peer, on Linux and on macOS |
+//! | `sockets` | connecting, and the socket options that detect a lost peer, on Linux and on macOS |
 //! | [`resolve`] | name lookup |
 //! | `tasks` | starts and ends the network's tasks |
 //! | [`log_limiter`] | limits how often the same message is logged |

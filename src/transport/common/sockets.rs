@@ -1,15 +1,42 @@
-//! Socket options that detect a TCP connection whose other end is gone.
+//! Opens TCP connections, and sets the socket options that detect that their other end is gone.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::sleep;
 
 use crate::inherited;
 
 /// This many unanswered probes end a connection.
 const PROBES: u32 = 3;
+
+/// How long [`connect`] waits for an answer before it tries a second socket as well.
+const SECOND_ATTEMPT_AFTER: Duration = Duration::from_millis(50);
+
+/// Connects to `endpoint`.
+///
+/// Linux neither accepts nor refuses a SYN that arrives just while the listener closes, and repeats it only after a
+/// second. Peers and clients dial at exactly that moment when a process is killed, so a failover would take that long.
+/// Therefore a second attempt runs beside the first. Over a slow link the first one still wins.
+pub(in crate::transport) async fn connect(endpoint: SocketAddr) -> io::Result<TcpStream> {
+    let attempt = || async {
+        let socket = if endpoint.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        inherited::mark(&socket);
+        socket.connect(endpoint).await
+    };
+    let second = async {
+        sleep(SECOND_ATTEMPT_AFTER).await;
+        match attempt().await {
+            // A local error, such as too many open files, must not end the first attempt.
+            Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => std::future::pending().await,
+            answer => answer,
+        }
+    };
+    tokio::select! { biased; answer = attempt() => answer, answer = second => answer }
+}
 
 /// Sets the socket options of a connection whose other side reads without delay.
 pub(in crate::transport) fn configure(stream: &TcpStream, silence_timeout: Duration) -> io::Result<()> {
@@ -74,6 +101,34 @@ pub(crate) fn fail_without_signal(listener: &std::net::TcpListener) -> io::Resul
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Connects to a listener that drops the first SYN and then closes. Returns how long the refusal took.
+    #[cfg(target_os = "linux")]
+    async fn refusal_after_a_lost_syn() -> Duration {
+        let listener = TcpSocket::new_v4().unwrap();
+        listener.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let listener = listener.listen(0).unwrap();
+        let endpoint = listener.local_addr().unwrap();
+        let _fills_the_backlog = TcpStream::connect(endpoint).await.unwrap();
+        let began = std::time::Instant::now();
+        let mut connecting = std::pin::pin!(connect(endpoint));
+        tokio::select! { biased; _ = &mut connecting => panic!("answered at once"), () = std::future::ready(()) => {} }
+        drop(listener);
+        assert!(connecting.await.is_err());
+        began.elapsed()
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_lost_syn_does_not_hide_for_a_second_that_the_listener_has_closed() {
+        // The longest of these shows only how busy the machine is.
+        let mut took = [Duration::ZERO; 3];
+        for one in &mut took {
+            *one = refusal_after_a_lost_syn().await;
+        }
+        took.sort();
+        assert!(took[1] < Duration::from_millis(900), "{took:?}");
+    }
 
     #[test]
     fn a_connection_takes_both_settings() {

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout, Instant};
 
 use super::peers::Peers;
 use crate::engine::NodeId;
-use crate::inherited;
+use crate::transport::common::sockets::connect;
 use crate::transport::handshake::io::{Handshake, HandshakeError};
 use crate::transport::handshake::{self, RefusalCode, Role};
 use crate::transport::tls::stream::MaybeTlsStream;
@@ -234,7 +234,7 @@ async fn reach_endpoint(
     endpoint: SocketAddr,
 ) -> Result<(Handshake, MaybeTlsStream), DialError> {
     let owned_address = || address.to_owned();
-    let socket = within(peers.options.connect_timeout, inherited::connect(endpoint)).await.map_err(|error| {
+    let socket = within(peers.options.connect_timeout, connect(endpoint)).await.map_err(|error| {
         if error.kind() == io::ErrorKind::ConnectionRefused {
             peers.refused_at(peer, endpoint);
         }
