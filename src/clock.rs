@@ -70,7 +70,8 @@ mod suspension {
     }
 }
 
-/// Nanoseconds since the Unix epoch, for display. This clock can jump.
+/// Nanoseconds since the Unix epoch. This clock can jump, so no lease depends on it. It is displayed, and a restore
+/// derives its first index and term from it.
 pub fn wall_ns() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64)
 }
@@ -85,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn boottime_never_runs_back_and_is_boottime_up_to_what_was_slewed() {
+    fn boottime_never_goes_back_and_stays_near_the_kernels() {
         let mut last_ns = boottime_ns();
         for _ in 0..10_000 {
             let now_ns = boottime_ns();

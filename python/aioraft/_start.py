@@ -196,7 +196,7 @@ class Place:
     identity: int
     """The identity of its data directory."""
     is_new: bool
-    """Whether the data directory must be created, or reused from a cluster that was never formed."""
+    """Whether the data directory lacks this id: it is empty, or is from a cluster that was never formed."""
     is_final: bool
     """Whether a cluster has given the node this place. Otherwise the node is a founder, and may still find a
     cluster."""

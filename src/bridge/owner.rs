@@ -73,8 +73,7 @@ pub fn claim_interpreter(py: Python<'_>) -> PyResult<()> {
     match INTERPRETER.compare_exchange(NO_INTERPRETER, here, Ordering::Relaxed, Ordering::Relaxed) {
         Err(first) if first != here => Err(PyImportError::new_err(format!(
             "only one interpreter of a process can use aioraft, and interpreter {first} has imported it; this is \
-             interpreter \
-             {here}: import it there only, or start a process of its own"
+             interpreter {here}: import it only in interpreter {first}, or use a separate process"
         ))),
         _ => Ok(()),
     }

@@ -159,8 +159,8 @@ pub struct Resumed {
 pub fn resume(options: &NodeOptions, opened: Opened, drawn: &StartNonces) -> Result<Resumed, StartError> {
     let Opened { mut writer, reader, mut groups, node_records, snapshots } = opened;
     let stored = node_records.get(identity::KEY).map(Vec::as_slice);
-    // A node that joins a cluster starts with a new record if its directory belongs to no cluster yet. It may have been
-    // started as a founder before, but has not agreed to form a cluster.
+    // A joining node must use the identity that the cluster knows. So it replaces the record of an earlier start, if
+    // that start has neither joined a cluster nor agreed to form one.
     let begins_anew = options.joins.as_ref().is_some_and(|joins| joins.identity.is_some());
     let former = stored.filter(|record| begins_anew && identity::is_unformed(record));
     let stored = stored.filter(|_| former.is_none());
@@ -169,7 +169,7 @@ pub fn resume(options: &NodeOptions, opened: Opened, drawn: &StartNonces) -> Res
     let mut record =
         NodeRecord::boot(stored, options.id, &options.cluster, drawn, writer.figures().found_batch).map_err(damaged)?;
     if let Some(former) = former {
-        // The directory may keep its identity, so its boot number must continue to grow (rule S2).
+        // The new record can have the same identity as the old one, so its boot number must be higher (rule S2).
         record.boot += NodeRecord::read(former).map_err(damaged)?.boot;
     }
     check_members(options, &record.stage)?;

@@ -168,8 +168,8 @@ impl Engine {
         let mut messages = ready.take_messages();
         let mut persisted_messages = ready.take_persisted_messages();
         let read_states = ready.take_read_states();
-        // The commit index of a change of the members is fsynced before its outcome is published. A node that lost it
-        // in a crash would still count the votes of removed members, and it may be the only node left.
+        // The commit index of a change of the members is fsynced before its outcome is published. After a crash that
+        // lost this index, the node would again need the votes of removed members, and might never be elected.
         let must_sync = ready.must_sync() || committed.iter().any(members::is_change);
         let snapshot = (!ready.snapshot().is_empty()).then(|| ready.snapshot().get_metadata());
         let installed = snapshot.map(|metadata| (metadata.index, metadata.term));
@@ -267,7 +267,7 @@ impl Engine {
                 // An empty conf change must be applied too: it leaves a joint configuration.
                 Some(EntryType::EntryConfChangeV2) => self.apply_conf_change(&entry)?,
                 Some(EntryType::EntryConfChange) => {
-                    return Err(Fault::Unknown { what: "a membership change of the first kind", index });
+                    return Err(Fault::Unknown { what: "a membership change in raft-rs's older format", index });
                 }
                 None => return Err(Fault::Unknown { what: "an entry of an unknown type", index }),
             }
@@ -371,8 +371,8 @@ impl Engine {
     }
 
     /// How many of the next ticks only advance counters, unless an event comes. The node may sleep through them if it
-    /// makes up for them before it handles the event. A follower sleeps for at most half of its election timeout: after
-    /// a pause of the process, the other half is left to receive its leader's heartbeat.
+    /// makes up for them before it handles the event. A follower skips at most half of the ticks until its election. So
+    /// if its process was paused, making up for them starts no election before the leader's heartbeat can arrive.
     pub fn idle_ticks(&self) -> usize {
         let raft = &self.raw.raft;
         let has_to_append = self.leading.as_ref().is_some_and(|leading| {

@@ -13,7 +13,7 @@ use crate::storage::snapshot::SnapshotName;
 use crate::transport::client::messages::Problem;
 use crate::transport::{Rejected, Source};
 
-/// An action for the environment, which carries out actions in order, and the process may end between any two.
+/// An action for the environment. Actions are carried out in order, and the process may end between any two.
 #[derive(Debug)]
 pub enum Output {
     /// Make this durable after all earlier tasks, then call [`Node::handle_durable`](super::Node::handle_durable).
@@ -44,8 +44,8 @@ pub enum Output {
     },
     /// Replace the state of the group's application by this snapshot.
     Restore(SnapshotName),
-    /// End the application of a group on this node, because the group was removed, or because its application has asked
-    /// for that.
+    /// End the application of a group on this node: the group was removed, its copy has moved to another node, or its
+    /// application has asked for that.
     CloseGroup {
         /// The group.
         group: GroupId,
@@ -119,8 +119,8 @@ pub enum Task {
         /// The record's key and value.
         record: (Vec<u8>, Vec<u8>),
     },
-    /// Remove this group from the log. Nothing waits until that is durable: a node that finds a removed group in its
-    /// log removes it again.
+    /// Remove this group from the log. Only the removal of its snapshots waits until that is durable: a node that
+    /// finds a removed group in its log removes it again.
     RemoveGroup(GroupId),
 }
 
@@ -190,8 +190,8 @@ pub enum Packet {
     Reject(GroupId, Rejected),
     /// The sender's stage of forming the cluster, and the members that it knows.
     Formation(Vec<u8>),
-    /// The sender's disk holds everything committed in this group up to this index. If the group is
-    /// [`crate::ids::WHOLE_LOG`], the number is that of the last durable write batch in the log of all groups.
+    /// The sender's disk holds everything committed in this group up to this index. With [`crate::ids::WHOLE_LOG`] as
+    /// the group, the `u64` is no index: it numbers the last durable write to the log that all groups share.
     Durable(GroupId, u64),
     /// The load of all groups that the sender leads.
     Load(u64),

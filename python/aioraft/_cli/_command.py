@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, TypeVar, cast
 
 from aioraft import _core
 from aioraft._admin import AdminError
-from aioraft._config import check_cluster, check_id, is_utf8, parse_address
+from aioraft._config import TLS, check_cluster, check_id, is_utf8, parse_address
 from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError, holds_pem
 
 if TYPE_CHECKING:
     from aioraft._client import Client
-    from aioraft._config import TLS, Config
+    from aioraft._config import Config
 
     from ._members import Members
 
@@ -260,7 +260,7 @@ def of_bytes(count: int) -> str:
 T = TypeVar("T")
 
 _HOPS = 3
-"""How often a command follows a node's answer that another node leads."""
+"""How many redirections to another node a command follows."""
 
 _STATUSES = {
     "unreachable": ExitStatus.UNREACHABLE,
@@ -390,7 +390,7 @@ def _follow(
                 hops += 1
             elif reason is not None and error.kind in ("unreachable", "turned-away"):
                 raise CommandError(
-                    f"{reason}; that failed, so ask from its machine: {error}", ExitStatus.UNREACHABLE
+                    f"{reason}; asking {address} failed, so ask from its machine: {error}", ExitStatus.UNREACHABLE
                 ) from error
             else:
                 raise
@@ -401,8 +401,6 @@ def tls_of(arguments: argparse.Namespace) -> TLS | None:
     missing = [option for option, file in files.items() if file is None]
     if len(missing) == len(files):
         return None
-    from aioraft._config import TLS  # it loads asyncio
-
     if missing:
         raise CommandError(f"{missing[0]} is missing: TLS takes all of {', '.join(files)}", ExitStatus.USAGE)
     try:
@@ -519,7 +517,7 @@ def _group(text: str) -> tuple[str, str]:
 
 def utf8_text(text: str) -> str:
     if not is_utf8(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is no UTF-8, as kinds and names are")
+        raise argparse.ArgumentTypeError(f"{text!r} is no UTF-8, which the kind and the name of a group must be")
     return text
 
 

@@ -161,7 +161,7 @@ class Simulation(Generic[R]):
     Replicated objects are simulated as `aioraft.objects.Objects`, with commands like `Counter.add.encode("hits", 5)`.
 
     Exceptions in `apply` have the same effect as in a `Node`: an Exception is a result; OSError, MemoryError,
-    RecursionError and groups with one of them stop that node, which is started again. Others, such as
+    RecursionError and exception groups with one of them stop that node, which is started again. Others, such as
     KeyboardInterrupt, end `run`.
     """
 
@@ -172,7 +172,7 @@ class Simulation(Generic[R]):
         if not 0 <= seed < 1 << 64:
             raise ValueError(f"a seed of {seed}: it must be between 0 and 2**64 - 1")
         if not callable(command) and not command:
-            raise ValueError("an empty sequence of commands: there must be one at least to draw")
+            raise ValueError("an empty sequence of commands: give at least one")
         check_factory(factory)
         World(seed, n)
         self._seed = seed
@@ -322,7 +322,7 @@ class _Program(Generic[R]):
         check(machine)
         if any(machine is other for other in self._machines.values()):
             raise shared(machine)
-        # Not with `claim`, because Ctrl-C would be lost during the callback of its weak reference.
+        # `_state_machine.claim` is not used: Python ignores a Ctrl-C in the callback of its weak reference.
         self._machines[node] = machine
         self.has_snapshot = has_snapshot(machine)
         rng = random.Random(self._rng.getrandbits(64))

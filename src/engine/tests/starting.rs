@@ -25,7 +25,7 @@ fn a_log_that_ends_before_what_was_committed_is_refused() {
     assert!(start(bootstrap()).is_ok());
 }
 
-/// No build writes changes of the first kind. One without data must not be taken for the first entry of a term.
+/// No build writes changes in the older format of raft-rs. One without data must not be taken for the first entry of a term.
 #[test]
 fn an_entry_of_another_type_stops_the_node_though_it_is_empty() {
     for entry_type in [EntryType::EntryConfChange as i32] {

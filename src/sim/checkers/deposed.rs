@@ -24,7 +24,7 @@ impl Checker for Deposed {
         let MachineEvent::Leads { term } = event else { return Ok(()) };
         match self.leader.replace((scene.machine, *term)) {
             Some((leader, before)) if before < *term && self.keeps_leader && scene.now >= LED_FROM => {
-                Err(format!("it leads in term {term}, and machine {leader} led well in term {before}"))
+                Err(format!("it leads in term {term}, but no fault has deposed machine {leader} of term {before}"))
             }
             _ => Ok(()),
         }

@@ -160,7 +160,7 @@ impl Search<'_> {
             if call.answer.is_some_and(|expected| expected != answer) {
                 continue;
             }
-            // This round needs a known answer: without one, the call might change the object at another position.
+            // Only a known answer shows that the call changes nothing, wherever it stands in the order.
             if round == READ_ONLY && (call.answer.is_none() || after != *object) {
                 continue;
             }

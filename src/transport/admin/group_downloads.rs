@@ -14,7 +14,7 @@ use crate::transport::admin::client::{mixed_up, CallError, ToolCall, ToolConnect
 use crate::transport::admin::download::{DownloadError, Scope};
 use crate::transport::admin::messages::{AdminAsk, Answer, GroupBackup, GroupPiece, Problem, ProblemKind};
 
-/// The most pending requests. A node reads no more at once (`NetworkOptions::admin_in_flight_max`).
+/// How many requests may be unanswered at a time. A node would not read more (`NetworkOptions::admin_in_flight_max`).
 const IN_FLIGHT: usize = 8;
 
 /// The groups that are being downloaded.

@@ -137,7 +137,7 @@ impl Dialling {
             };
             match reached.await {
                 Ok(reached) => return Ok(reached),
-                // This says more than a failure at another IP address of the name.
+                // Keep the earlier error: a misconfiguration says more than a failure at another IP address.
                 Err(_) if last.is_misconfiguration() => {}
                 Err(error) => last = error,
             }

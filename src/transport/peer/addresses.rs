@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_source_counts_with_its_newest_word_and_none_is_forgotten_for_another() {
+    fn the_latest_address_of_each_source_is_kept() {
         let mut addresses = Addresses::default();
         assert!(addresses.learn(Source::Logged, "old:1") && addresses.learn(Source::Listed, "new:1"));
         // A log that is applied again contains all earlier addresses of the peer.
@@ -95,11 +95,7 @@ mod tests {
         assert!(addresses.learn(Source::Itself, "own:1"));
         assert!(addresses.learn(Source::Reported, "reported:1"));
         addresses.learn(Source::Dialled, "new:1");
-        assert_eq!(
-            addresses.all(),
-            ["own:1", "new:1", "reported:1", "old:19"],
-            "it knows better than what others report"
-        );
+        assert_eq!(addresses.all(), ["own:1", "new:1", "reported:1", "old:19"], "the peer's own address stays first");
         assert!(addresses.learn(Source::Logged, "moved:1"));
         assert_eq!(addresses.first(), Some("moved:1"));
         assert_eq!(addresses.of(Source::Dialled), Some("new:1"));
