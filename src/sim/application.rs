@@ -20,8 +20,8 @@ use crate::storage::StorageError;
 /// How many completions the application handles in one turn of its event loop.
 const TURN: usize = 64;
 
-/// One in `REMEMBERED_EVERY` applied commands is remembered, at most `REMEMBERED_MAX` of them: the fault
-/// `Lie::OldCommand` sends one of them again.
+/// One in `REMEMBERED_EVERY` applied commands is remembered, and the newest `REMEMBERED_MAX` of these are kept: the
+/// fault `Lie::OldCommand` sends one of them again.
 const REMEMBERED_EVERY: u64 = 8;
 const REMEMBERED_MAX: usize = 500;
 

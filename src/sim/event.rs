@@ -127,7 +127,7 @@ pub enum MachineEvent<'a> {
     HoldsLock { name: u64, token: u64, until: Time },
     /// The application no longer holds the lock or waits for it.
     LeavesLock { name: u64 },
-    /// The application did not get the lock at once.
+    /// The application did not get a lock at once, although only this application requested it (`lockers::UNUSED`).
     RefusedLock { name: u64 },
     /// The application has claimed the tick of a timer that was due at this time.
     Ticked { name: u64, at_ns: u64, token: u64 },

@@ -8,7 +8,8 @@ use super::world::World;
 use crate::engine::GroupId;
 
 impl World {
-    /// Chooses the machine among `hosts` to which this client connects next. A client without a group also gets one.
+    /// Chooses the machine among `hosts` to which this client connects next. If the client has no group yet, this also
+    /// chooses its group.
     pub(super) fn host_with_group(&mut self, remote: usize, hosts: &[MachineId]) -> Option<MachineId> {
         let known = self.callers.remotes.all[remote].group;
         let groups_of = |machine: &MachineId| {
@@ -19,7 +20,8 @@ impl World {
         let is_wanted = |(_, group): &(MachineId, GroupId)| known.is_none_or(|known| known == *group);
         let found = hosts.iter().flat_map(groups_of).filter(is_wanted).collect::<Vec<_>>();
         let rng = &mut self.callers.remotes.rng;
-        // Any machine: its node may answer that it has no replica, or that the group was removed.
+        // The client may choose any machine. Its node may then answer that it has no replica, or that the group was
+        // removed.
         if known.is_some() && (found.is_empty() || rng.u32(0..5) == 0) {
             return rng.choice(hosts).copied();
         }

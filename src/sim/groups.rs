@@ -1,5 +1,6 @@
-//! Groups besides the first one, and their clients. Each process has an application for every group. Clients on all
-//! machines create groups by name, propose numbers to them, each once, and sometimes remove a group.
+//! Groups besides the first one, and their clients. A process has an application for each group of which it has a
+//! replica. Clients on all machines create groups by name, propose numbers to them, each once, and sometimes remove a
+//! group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ const TABLE_CALLS: Token = 1 << 50;
 
 /// The pause between two calls on one machine, on average.
 pub const PAUSE: Time = 150 * MS;
-/// The average pause in runs whose groups are so busy that their leaders move.
+/// The average pause in runs whose groups are so busy that leadership is transferred to balance the load.
 pub const BUSY_PAUSE: Time = 15 * MS;
 
 /// The length of a lull with few calls, and of the time between two lulls.

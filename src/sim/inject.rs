@@ -273,7 +273,7 @@ impl World {
         }
     }
 
-    /// Whether every other node would refuse a start from a disk copy with this boot number, because it remembers a
+    /// Whether every other founder would refuse a start from a disk copy with this boot number, because it remembers a
     /// later start of this machine's node. docs/reliability.md describes the other cases.
     fn is_known_to_be_old(&self, machine: MachineId, boot: u64) -> bool {
         let id = self.machines[machine].node;
@@ -327,7 +327,7 @@ impl World {
 
     /// Sends a message in the name of `from`, with the receiver's own term.
     fn forge(&mut self, from: MachineId, to: MachineId, lie: Lie) {
-        // The first three lies are meant for a leader.
+        // `UnknownEntries`, `StaleReject` and `OldCommand` are sent to the leader, if there is one.
         let to = match lie {
             Lie::UnknownEntries | Lie::StaleReject | Lie::OldCommand => self.resolve(Target::LeaderOr(to)),
             Lie::Gap | Lie::LostLog | Lie::Empty => to,

@@ -184,7 +184,8 @@ impl World {
 
     /// A process crashes between two steps.
     pub(super) fn crash(&mut self, machine: MachineId, mut process: Box<Process>, kind: Crash) {
-        // The messages of the interrupted round may have left already: a real node sends early if there are many.
+        // The messages of the interrupted round may have been sent already: a real node that has many messages sends
+        // them before the round ends.
         if self.rng.bool() {
             self.flush(&mut process);
         }

@@ -32,8 +32,8 @@ const LAST_CLAIM: Time = 4 * SECOND;
 /// How many locks one application holds or waits for at the same time.
 const CLAIMS_MAX: usize = 2;
 
-/// The part of its lease, in thousandths, for which a node or a client relies on a lock. A tenth is left to end the
-/// work, and two clocks may drift apart by four thousandths.
+/// For how many thousandths of a lease a node or a client relies on its lock. A tenth is left to end the work, and two
+/// clocks may drift apart by four thousandths.
 const LEASE_PER_MILLE: u64 = 1000 - 100 - 4;
 
 /// The locks that one application holds or waits for.
@@ -189,7 +189,7 @@ impl World {
         }
     }
 
-    /// A call about locks has failed. Returns `false` if `token` is no such call.
+    /// A call about locks has failed. Returns `false` if `token` belongs to another kind of call.
     pub(super) fn lock_failed(
         &mut self,
         machine: MachineId,

@@ -39,7 +39,8 @@ pub struct Machine {
     pub launch: Launch,
     /// Whether a node should run on this machine.
     pub runs: bool,
-    /// Whether its node will take no part again: the disk was wiped, rolled back, or is a clone.
+    /// Whether its node is no longer expected to take part in the cluster: the disk was wiped, rolled back, or is a
+    /// clone.
     pub is_written_off: bool,
     /// Whether its disk is an earlier copy, of its own or another machine's.
     pub has_old_disk: bool,
@@ -320,7 +321,7 @@ impl Process {
         (&mut self.node, Known { peers: &self.network.peers, addresses: &self.network.addresses })
     }
 
-    /// The results of clients' commands in a group. There are none if the group has no application here.
+    /// The results of clients' commands in a group; `None` if the group has no application here.
     pub fn results_of(&self, group: GroupId) -> Option<&Arc<Results>> {
         match group {
             FIRST_GROUP => Some(&self.queues.results),

@@ -76,14 +76,14 @@ impl Connection {
 pub struct MachineLink {
     /// How many faults block it.
     pub blocked: u32,
-    /// Additional delay of each packet, at most.
+    /// The maximum additional delay of each packet.
     pub delay: Time,
 }
 
 /// All links and connections.
 #[derive(Debug, Default)]
 pub struct Wires {
-    /// The connections that are open at one end at least.
+    /// The connections that have at least one open end.
     pub connections: BTreeMap<ConnectionId, Connection>,
     links: BTreeMap<(MachineId, MachineId), MachineLink>,
     /// How many of 1,000 packets are lost.
@@ -106,7 +106,7 @@ impl Wires {
         self.links.get(&(from, to)).is_some_and(|link| link.blocked > 0)
     }
 
-    /// The additional delay between these machines, at most.
+    /// The maximum additional delay between these machines.
     pub fn delay(&self, from: MachineId, to: MachineId) -> Time {
         self.links.get(&(from, to)).map_or(0, |link| link.delay)
     }

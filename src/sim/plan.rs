@@ -90,7 +90,7 @@ pub enum JoinId {
     Used,
 }
 
-/// A message that makes raft-rs panic, or accept what is wrong.
+/// A message that would make raft-rs panic, or accept something wrong, if the engine did not check it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lie {
     /// An append message whose entries leave a gap.
@@ -157,8 +157,8 @@ pub enum Fault {
     Clone { target: Target, copied: Time, lasts: Time },
     /// One member sends another a message that no correct peer sends.
     Forge { from: usize, to: usize, lie: Lie },
-    /// The node is started again with a wrong list of members: one is missing if `fewer`, otherwise there is one too
-    /// many.
+    /// The node is started again with a wrong list of members: one member is missing if `fewer`, otherwise that member
+    /// has a wrong address.
     WrongMembers { target: Target, fewer: bool, down: Time },
     /// The operator asks for a membership change, and asks again a little later if `twice`.
     Change { at: Target, ask: PlannedChange, timeout: Option<Time>, twice: bool },
@@ -257,7 +257,7 @@ pub struct Plan {
     /// The session of such a client ends after this time without a renewal.
     pub session_ttl: Time,
     /// Whether answers about locks are often lost. Clients often reconnect to other nodes, nodes learn the results of
-    /// their calls from snapshots, and many requests for a lock do not wait if it is held.
+    /// their calls from snapshots, and half of the requests are for a new lock, which must be granted at once.
     pub loses_answers: bool,
     /// Of 100 commands this many have an idempotency key, and are proposed through another machine as well.
     pub keyed: u32,
@@ -270,7 +270,7 @@ pub struct Plan {
     /// Pairs of machines of which the first can never open a connection to the second. The second can dial the first,
     /// and that connection carries packets both ways.
     pub cannot_dial: BTreeSet<(MachineId, MachineId)>,
-    /// How many groups there are besides the first one, at most at a time.
+    /// The maximum number of groups besides the first one that exist at the same time.
     pub groups: usize,
     /// A machine's pause between two calls to these groups, on average.
     pub group_pause: Time,
@@ -298,7 +298,8 @@ impl Plan {
     }
 
     /// A plan for a guest. It has as many nodes as requested, no files on the disks, and only faults that affect an
-    /// application: lost disks and incorrect peers test the engine.
+    /// application. Lost disks, incorrect peers, changes of members or addresses, and recoveries are left out, because
+    /// they test the engine.
     pub fn for_guest(seed: u64, nodes: usize) -> Self {
         let mut plan = Self::of(seed, EDITION, Some(nodes));
         (plan.files, plan.padding, plan.takes_snapshots, plan.keeps_state) = (false, 0, false, false);
@@ -387,7 +388,8 @@ impl Plan {
             plan.draw_gaps(&mut rng, ttl);
         }
         let mut rng = stream(0x0e);
-        // Nodes renew the sessions of their clients, so the cluster would never be idle.
+        // Plans with gaps get no clients without a replica: nodes renew the sessions of such clients, so the cluster
+        // would never be idle.
         if edition >= 13 && !has_guest && plan.gaps.is_empty() && rng.bool() {
             plan.draw_remotes(&mut rng);
         }
@@ -573,8 +575,8 @@ impl Plan {
         }
     }
 
-    /// Whether clients without a replica use locks. They do not if the plan has a recovery: it may lose their locks,
-    /// and does not stop them as it stops nodes (rule M3).
+    /// Whether clients without a replica use locks. They do not if the plan has a recovery: a recovery may lose their
+    /// locks, and it stops only nodes (rule M3), not clients.
     pub fn remotes_lock(&self) -> bool {
         let is_recovered = self.faults.iter().any(|it| matches!(it.fault, Fault::LoseQuorum { .. }));
         self.lock_ttl.is_some() && !is_recovered
@@ -668,8 +670,8 @@ impl Plan {
         self.faults.extend([scheduled(copied + SECOND, crash), scheduled(copied + 4 * SECOND, crash), old]);
     }
 
-    /// Removes or demotes one voter after the other, and lets the leader lose power at that moment. The remaining nodes
-    /// lose power as well, while they elect a leader on slow disks.
+    /// Removes or demotes one voter after the other, and lets the leader lose power at that moment. In half of the
+    /// cases, a slow disk and two more power losses follow, while the next leader is elected.
     fn draw_fatal_removals(&mut self, rng: &mut Rng) {
         self.troubled_changes = true;
         for step in 1..self.nodes as u64 {
@@ -698,8 +700,8 @@ impl Plan {
         }
     }
 
-    /// Leaves a single voter, which loses power again and again while its disk is slow: usually before its new term is
-    /// durable, though its learners may know that term already.
+    /// Demotes all voters but one. That voter loses power again and again while its disk is slow: usually before its
+    /// new term is durable, though its learners may know that term already.
     fn draw_lonely_leaders(&mut self, rng: &mut Rng) {
         (self.think, self.troubled_changes) = (50 * MS, false);
         self.faults.clear();
@@ -720,7 +722,7 @@ impl Plan {
         }
     }
 
-    /// Lets clients create and use other groups than the first one.
+    /// Lets clients create and use groups other than the first one.
     fn draw_groups(&mut self, rng: &mut Rng) {
         self.groups = *pick(rng, &[1, 2, 5]);
         // Peers are certain to detect an old copy of a disk only if it lacks data of the first group.
@@ -735,12 +737,13 @@ impl Plan {
         self.entry_limits = low.map(|machine| (machine, self.padding as u64 / 2)).collect();
     }
 
-    /// Lets reads be answered after their callers have given up and read again. A packet takes as long as an election
-    /// timeout, and other clients write to the same objects meanwhile.
+    /// Lets reads be answered after their callers have given up and read again. Packets to and from one node are
+    /// delayed by up to two election timeouts, and other clients write to the same objects meanwhile.
     fn draw_late_answers(&mut self, rng: &mut Rng) {
         (self.hasty_reads, self.think, self.clients) = (true, 50 * MS, 3);
         if self.edition >= 26 {
-            // With the smallest messages, a follower gets these clients' entries no faster than they come.
+            // With the smallest messages, a follower would never catch up: it would receive entries no faster than
+            // these clients propose them.
             self.tuning.max_message_bytes = self.tuning.max_message_bytes.max(16 << 10);
         }
         let timeout = self.tuning.election_timeout.as_nanos() as Time;
@@ -774,8 +777,8 @@ impl Plan {
         }
     }
 
-    /// Asks for transfers of leadership to a node whose disk is slow, so that it lacks the leader's last entries, and
-    /// the leader stays. The calls have no deadline, and no other fault would end them.
+    /// Asks for transfers of leadership to a node whose disk is slow, so that this node lacks the leader's last
+    /// entries, and the transfer fails. The calls have no deadline, and no other fault would end them.
     fn draw_slow_heirs(&mut self, rng: &mut Rng) {
         self.think = 50 * MS;
         self.faults.retain(|scheduled| scheduled.at < 25 * SECOND);
@@ -838,7 +841,8 @@ impl Plan {
         }
     }
 
-    /// Gives isolated leaders entries that the other nodes do not have when the links work again.
+    /// Makes a burst of calls on each isolated leader. When its links work again, it has entries that the other nodes
+    /// lack.
     fn draw_bursts(&mut self, rng: &mut Rng) {
         self.sort_faults();
         let cut_off = self.faults.iter().filter_map(|it| match it.fault {

@@ -57,7 +57,7 @@ impl World {
     }
 
     /// Whether the remaining machines are a quorum according to any voter among them. What a learner knows does not
-    /// matter, because it elects no leader.
+    /// matter, because a learner cannot become leader.
     fn has_any_quorum(&self) -> bool {
         let is_there = |id| self.is_healthy(id);
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());

@@ -41,7 +41,7 @@ pub(super) struct Remotes {
 
 #[derive(Default)]
 pub(super) struct Remote {
-    /// Whether the client uses another group than the first one: `group`, once it has chosen one.
+    /// Whether the client uses a group other than the first one. That group is `group`, once the client has chosen it.
     uses_group: bool,
     pub group: Option<GroupId>,
     /// The id of its session; 0 without one.
@@ -64,7 +64,7 @@ struct RemoteHost {
     since: Time,
     /// How long the client waits for an answer before it changes its host.
     answer_timeout: Time,
-    /// Additional delay of each request, at most.
+    /// The maximum additional delay of each request.
     lag: Time,
     /// When the last request and the last reply arrive.
     arrivals: (Time, Time),
@@ -86,7 +86,7 @@ pub(super) enum Wants {
         call: Token,
         operation: Operation,
     },
-    /// Propose this number to another group than the first one.
+    /// Propose this number to a group other than the first one.
     Number {
         number: u64,
     },
@@ -508,7 +508,8 @@ impl World {
         self.begin_remote_call(remote, Wants::Claim { at: self.now }, payload, None);
     }
 
-    /// Reports to the checkers that the client did not get a lock which it takes at once or not at all ([`UNUSED`]).
+    /// Reports to the checkers that the client did not get a lock at once, if only this client has requested that lock
+    /// ([`UNUSED`]).
     fn try_refused(&mut self, remote: usize, number: u64) {
         let client = &self.callers.remotes.all[remote];
         let is_claim = client.calls.get(&number).is_some_and(|call| matches!(call.wants, Wants::Claim { .. }));
@@ -540,7 +541,7 @@ impl World {
         }
     }
 
-    /// The lease of a client's lock, which ends with the session at the latest.
+    /// The time to live of a client's lock. It is at most that of the session, because the lock ends with the session.
     fn remote_lock_ttl(&self) -> Time {
         self.plan.lock_ttl.unwrap_or(0).min(self.plan.session_ttl)
     }

@@ -250,7 +250,7 @@ impl World {
                     }
                     process.persister.tasks.push(task);
                 }
-                // The simulator closes a group's application when that of the first group learns of the removal.
+                // The simulator closes a group's application when the first group's application learns of the removal.
                 Output::CloseGroup { .. } => {}
                 Output::Deliver(group, completion) => {
                     match (&completion, process.groups.applications.get_mut(&group)) {

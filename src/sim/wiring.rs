@@ -24,7 +24,7 @@ const REDIAL_MAX: Time = 2 * SECOND;
 /// An end of a connection on which nothing has arrived for this long counts as silent: four or five times
 /// `transport::NetworkOptions::speaks_every`.
 const SILENCE: std::ops::Range<Time> = 2000 * MS..2500 * MS;
-/// How many connections one peer may have dialled.
+/// How many inbound connections a process keeps from one peer.
 const INBOUND_MAX: usize = 4;
 
 impl World {
@@ -39,7 +39,7 @@ impl World {
         self.machines[place.machine].process.as_deref_mut().filter(|process| process.place == place)
     }
 
-    /// Calls `run` with a process, which is not in its machine meanwhile.
+    /// Calls `run` with a process, which is taken out of its machine for the call. Returns `None` if it has ended.
     pub(super) fn with<T>(&mut self, place: Place, run: impl FnOnce(&mut Self, &mut Process) -> T) -> Option<T> {
         let process = self.machines[place.machine].process.take_if(|process| process.place == place);
         let mut process = process?;
@@ -118,7 +118,7 @@ impl World {
             }
             Err(refusal) => {
                 self.refused(id, hello.from, &refusal.reason);
-                // The node may have learned that it is no member any more.
+                // The node may have learned that it is no longer a member.
                 self.wake_soon(to);
                 let (code, reason) = (refusal.code, String::new());
                 let refused = NetworkEvent::Refused { peer: 0, by_us: false, dialled: true, code, reason };
@@ -146,7 +146,7 @@ impl World {
     }
 
     pub(super) fn welcome(&mut self, id: ConnectionId) {
-        // The connection broke before it was complete: it is dialled again.
+        // If the connection broke during the handshake, `close_local` has already scheduled the next dial.
         let Some(connection) = self.wires.connections.get(&id).filter(|it| it.open[DIALLER]) else { return };
         let (ends, hellos) = (connection.ends, connection.hellos.clone());
         let (dialler, peer) = (ends[DIALLER], hellos[DIALLER].to);
@@ -272,7 +272,7 @@ impl World {
         self.trace.note(self.now, &[7, id], || format!("node {}: connection {id} to node {peer} ends", process.id));
         reroute(process, peer, None);
         self.hang_up(id, end);
-        // The connection may still have been in its handshake.
+        // The dialler dials again, even if the connection was still in its handshake.
         if end == DIALLER {
             let pauses = if has_lasted { 0..MS } else { REDIAL_MIN / 2..REDIAL_MIN };
             let (place, pause) = (process.place, self.rng.u64(pauses));
@@ -292,7 +292,7 @@ impl World {
         if connection.is_dead {
             return;
         }
-        // Packets that were sent before arrive before.
+        // The other end notices only after all packets that were already sent have arrived.
         let sent = connection.streams[end].last_arrival;
         let takes = if self.wires.is_blocked(from, to) { self.rng.u64(SECOND..5 * SECOND) } else { self.way(from, to) };
         self.schedule(sent.max(self.now + takes), Happening::Closed(id, 1 - end));
@@ -427,8 +427,8 @@ impl World {
         }
     }
 
-    /// All connections of a machine break at once, and all ends notice. It can be dialled again, but for a while a
-    /// proxy in front of it closes each new connection.
+    /// All connections of a machine break at once, and all ends notice. The machine can be dialled again, but for a
+    /// while a proxy in front of it closes each new connection.
     pub(super) fn reset_connections(&mut self, machine: MachineId, hangs_up_for: Time) {
         self.machines[machine].faults.hangs_up_until = self.now + hangs_up_for;
         for id in (0..self.machines.len()).flat_map(|other| self.wires.between(machine, other)).collect::<Vec<_>>() {

@@ -18,7 +18,8 @@ use crate::port::{Proposal, Request};
 /// How many bytes of a guest's command a transcript shows.
 const SHOWN_MAX: usize = 100;
 
-/// How long the same objects are in use. Their histories stay short enough to be checked.
+/// How long the same objects are in use. Then clients change to new objects, so that each history stays short enough to
+/// be checked.
 const GENERATION: Time = 3 * SECOND;
 
 /// How many objects are in use at the same time.

@@ -101,9 +101,9 @@ pub struct RunFigures {
     pub calls: u64,
     /// Calls that were answered.
     pub answered: u64,
-    /// Entries applied, over all machines.
+    /// Commands applied in the first group, summed over all machines.
     pub applied: u64,
-    /// Entries applied in groups besides the first one.
+    /// Commands applied in groups besides the first one.
     pub of_groups: u64,
     /// Starts of a process.
     pub starts: u64,
@@ -409,9 +409,9 @@ impl World {
         self.lose_group_calls(machine);
     }
 
-    /// The groups of which no majority runs. A member that was removed from the cluster counts as running: it has
-    /// left its groups before. If all voters that the running replicas know have been removed, the group has moved
-    /// since. It is lost if it moved to a member that does not run.
+    /// The groups that lack a running majority. A member that was removed from the cluster counts as running, because
+    /// it left its groups before its removal (rule G2). If all voters that the running replicas know have been removed,
+    /// the group has moved to other members. Such a group is lost if it moved to a member that does not run.
     fn lost_groups(&self, newest: &Newest, healthy: &[(MachineId, Option<Standing>)]) -> BTreeSet<GroupId> {
         let counts = |id| self.is_healthy(id) || !newest.membership.members.contains_key(&id);
         let applied = |found: &Option<(u64, ConfState)>| found.as_ref().map(|(applied, _)| *applied);

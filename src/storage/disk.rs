@@ -8,7 +8,7 @@
 //! | `FORMAT` | `aioraft data directory, format 1`: the version of all formats in the directory. 2 if there is a group besides the first one |
 //! | `guard` | the tail guard, which records what was durable (`disk/guard.rs`) |
 //! | `reserve` | disk space for when the disk is full; created with the log's second file (`disk/reserve.rs`) |
-//! | `log/*.raftlog` | raft-engine's append queue, in files of 64 MiB, or less on a small volume |
+//! | `log/*.raftlog` | raft-engine's append queue. A file takes a quarter of `Config.log_bytes`, or less on a small volume |
 //! | `log/*.rewrite` | raft-engine's rewrite queue: live data that a purge has copied from old append files |
 //! | `log/LOCK` | raft-engine's lock |
 //! | `snapshots/*.snapshot` | complete snapshots. One is in use once a record in the log names it (rule D1) |
@@ -279,7 +279,7 @@ fn remove_engine_lock(log: &Path) -> Result<(), StorageError> {
     directory::if_exists(fs::remove_file(&path)).map(drop).map_err(|error| StorageError::io(path, "remove", error))
 }
 
-/// The guard is created before the first file of the log. So a log without a guard has lost it.
+/// The guard is created before the first file of the log. So if a log has no guard, the guard was lost.
 fn open_guard(path: &Path, has_format: bool, listing: &Listing) -> Result<GuardFile, StorageError> {
     match GuardFile::open(path)? {
         Some(guard) => Ok(guard),
@@ -418,7 +418,7 @@ fn read_group(store: &Store, group: GroupId) -> Result<GroupState, StorageError>
     };
     if !whole {
         let found = span.map_or("none".to_owned(), |(first, last)| format!("{first} to {last}"));
-        let detail = format!("group {group} has entries {} to {last}, and found were {found}", truncated + 1);
+        let detail = format!("group {group} has entries {} to {last}, but the files hold {found}", truncated + 1);
         return Err(StorageError::damaged(&store.log, detail));
     }
     Ok(state)

@@ -28,12 +28,12 @@ pub struct Bounds {
     cached_bytes: usize,
     /// How many applied entries a log may hold for longer than [`COMPACTED_WITHIN`], if snapshots are small.
     kept_entries: u64,
-    /// Since when each machine's log has held more than it may.
+    /// Since when each machine's log has been longer than allowed.
     long_since: BTreeMap<MachineId, Time>,
     /// How many applied entries each log held at the last check: a log that does not grow need not shrink.
     kept: BTreeMap<MachineId, u64>,
-    /// The widest range of sequence numbers that each node has had in flight. It is kept over restarts, because a node
-    /// that has just started still has the session of its previous start.
+    /// The widest range of sequence numbers that each node has had in flight. It is kept across restarts, because a
+    /// node that has just started still has the session of its previous start.
     spans: BTreeMap<MachineId, usize>,
 }
 
@@ -85,7 +85,7 @@ impl Checker for Bounds {
             return Err(format!("it holds {} proposals, and {open_calls} calls are open", sizes.proposals));
         }
         let grows = self.kept.insert(scene.machine, sizes.kept_entries).is_some_and(|kept| kept < sizes.kept_entries);
-        // Before the next snapshot is taken, a log grows by the size of the last one.
+        // A log may grow by the size of the last snapshot before the next snapshot is taken.
         let allowed = self.kept_entries.saturating_add(2 * sizes.snapshot_bytes / COMMAND_BYTES_MIN);
         if sizes.kept_entries <= allowed {
             self.long_since.remove(&scene.machine);

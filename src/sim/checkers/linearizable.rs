@@ -8,7 +8,7 @@
 //!
 //! Three facts shorten most searches:
 //!
-//! - An answered call that changes nothing can take effect now as well as later.
+//! - An answered call that changes nothing is chosen as soon as its answer fits: a later position is never better.
 //! - Of several unanswered calls with the same action, only the one that began first needs to be tried.
 //! - Pushed values that appear in no answer are interchangeable.
 
@@ -120,7 +120,7 @@ impl Search<'_> {
                     taken[call / 64] &= !(1 << (call % 64));
                     ended_left += usize::from(self.calls[call].ended.is_some());
                     object = before;
-                    // A call that changes nothing fits here as well as anywhere else: another choice does not help.
+                    // A call that changes nothing cannot have caused the dead end, so no other call is tried here.
                     from = if turn / self.calls.len() == READ_ONLY { ROUNDS * self.calls.len() } else { turn + 1 };
                 }
             }
@@ -136,7 +136,7 @@ impl Search<'_> {
             if is_taken(at) {
                 continue;
             }
-            // Calls are sorted by their start: this one and all after it began later than that end.
+            // Calls are sorted by their start: this call and all later ones began after `earliest_end`.
             if call.called > earliest_end {
                 break;
             }

@@ -21,8 +21,8 @@ struct Name {
     held_by: BTreeMap<MachineId, Time>,
     /// The highest fencing token, and the machine that got it.
     newest: (u64, MachineId),
-    /// When each tick was due, by its fencing token. Events do not come in that order: a node may learn late that it
-    /// has claimed a tick.
+    /// When each tick was due, by its fencing token. Events do not come in the order of the tokens: a node may learn
+    /// late that it has claimed a tick.
     ticks: BTreeMap<u64, u64>,
 }
 

@@ -33,8 +33,8 @@ pub struct MembersChecker {
     counts: BTreeSet<u64>,
     /// What became of the membership changes in the log, by index.
     became: BTreeMap<u64, (Vec<Change>, Became)>,
-    /// For each call whose change the model did not refuse: the index of its entry. Only calls whose number is in the
-    /// entry's metadata are known (`mark_of`).
+    /// For each call whose change the model did not refuse: the index of its entry. A call is listed only if its number
+    /// is in the entry's metadata (`mark_of`).
     stands: BTreeMap<u64, u64>,
     /// Pending calls, with the changes that they ask for.
     calls: BTreeMap<u64, Vec<Change>>,
@@ -180,8 +180,8 @@ impl Checker for MembersChecker {
         match event {
             MachineEvent::Started { log: entries, .. } | MachineEvent::Appended { entries, .. } => {
                 for entry in entries.iter().filter(|entry| entry.index > self.through) {
-                    // This may replace an entry with the same index and term: a sole voter that lost the first one
-                    // before any other node had received it writes another.
+                    // This may replace an entry with the same index and term: a sole voter can lose an entry before any
+                    // other node has received it, and then write a different one.
                     self.effects.insert((entry.index, entry.term), EntryEffect::of(entry));
                 }
             }
@@ -234,7 +234,8 @@ impl Checker for MembersChecker {
 fn mark_of(changes: &[Change]) -> Option<u64> {
     changes.iter().find_map(|change| match change {
         Change::AddLearner { member, .. } => member.metadata.get("call")?.parse().ok(),
-        // A change with a name repeats the metadata that the member already had.
+        // Metadata that contains a node's name repeats what the member already had, so a number in it belongs to an
+        // earlier call.
         Change::Update { metadata, .. } => {
             let noted = metadata.as_ref().filter(|metadata| !metadata.contains_key(NAME));
             noted?.get("call")?.parse().ok()

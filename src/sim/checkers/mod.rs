@@ -1,4 +1,4 @@
-//! The checkers. Each checks one property that must always hold, and does not depend on the simulator.
+//! The checkers. Each checks one property that must always hold, and sees only events, not the simulator's state.
 //!
 //! Section numbers are those of the Raft paper (Ongaro, Ousterhout: In Search of an Understandable Consensus Algorithm,
 //! figure 3).
@@ -137,7 +137,8 @@ trait Checker {
     /// Checks an event.
     fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict;
 
-    /// The cluster was recovered: the checker forgets what the recovery did not keep, because that may be lost.
+    /// The cluster was recovered: the checker forgets what happened after `Kept::through`, because the recovery may
+    /// have lost it.
     fn recovered(&mut self, _kept: &Kept) -> Verdict {
         Ok(())
     }
@@ -235,7 +236,7 @@ impl Checkers {
     /// committed, and how many later entries had been applied on any node.
     ///
     /// The checkers forget these later entries, which a recovery does not promise to keep. Most of them ignore further
-    /// events of the machines that the cluster was recovered without. Everything else must be as it was.
+    /// events of the machines that the cluster was recovered without. Apart from that, all properties must still hold.
     pub fn recover(&mut self, now: Time, recovered: &Recovered) -> (u64, u64) {
         let Recovered { machine, begin, log, .. } = *recovered;
         self.logs.see(machine, &MachineEvent::Started { begin, log, application: 0 });

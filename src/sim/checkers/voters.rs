@@ -55,8 +55,8 @@ impl Voters {
             return Ok(());
         };
         let term = cursors.term;
-        // In this round the node may have decided before or after it applied a change of the members: either
-        // configuration may have counted.
+        // If the node applied a change of the members in this round, it may have counted votes and acknowledgements
+        // before or after that change. So a majority in either configuration is accepted.
         let confs = [&known.conf, conf];
         if let Some(won) = known.won.take().filter(|won| *won == term) {
             let votes = self.votes.get(&(won, id)).cloned().unwrap_or_default();
@@ -97,7 +97,7 @@ impl Voters {
         let long_ago = known.ticks.saturating_sub(self.election_ticks + TICKS_SPARE);
         let behind = known.committed.iter().take_while(|(at, _)| *at <= long_ago).last();
         for learner in entries.iter().filter(|entry| entry.term == term).flat_map(promoted) {
-            // A leader without a vote may give itself one: it holds its own log.
+            // A leader that has become a learner may promote itself: it cannot lag behind its own log.
             let is_learner = known.conf.learners.contains(&learner) && learner != known.id;
             let has = self.acknowledged.get(&(term, known.id, learner)).copied().unwrap_or(0);
             if let Some((_, ought)) = behind.filter(|(_, ought)| is_learner && has < *ought) {

@@ -13,7 +13,7 @@ use crate::storage::StorageError;
 
 /// The format version of a new directory.
 pub(super) const FORMAT: u64 = 1;
-/// The format version once the log holds another group than the first. Builds that know only format 1 would remove the
+/// The format version once the log holds a group other than the first. Builds that know only format 1 would remove the
 /// snapshots of such groups, so they must refuse the directory.
 pub(super) const FORMAT_OF_GROUPS: u64 = 2;
 const FORMAT_PREFIX: &str = "aioraft data directory, format ";
@@ -107,7 +107,7 @@ impl Listing {
             let unused =
                 Some(number) == files.last() && (header.len() < HEADER.len() || header.iter().all(|byte| *byte == 0));
             if header_len(&header).is_none() && !unused {
-                return Err(StorageError::damaged(path, "its header is not one of a log file"));
+                return Err(StorageError::damaged(path, "it does not begin with the header of a log file"));
             }
         }
         Ok(())

@@ -219,7 +219,8 @@ impl LogFiles {
         Ok(())
     }
 
-    /// Drops the changes that are still deferred. Their files refer to these, so they would stay open otherwise.
+    /// Drops the changes that are still deferred. Otherwise their files would stay open: each file and `FilesState`
+    /// refer to each other.
     pub fn drop_deferred(&self) {
         self.0.deferred.lock().clear();
     }

@@ -1,8 +1,9 @@
 //! Makes a start read what the disk holds, and not what the kernel has kept in memory.
 //!
-//! If the kernel cannot write a page, one fsync fails, and then the page counts as written. It stays in memory with data
-//! that the disk lacks, also after the process has ended. A start that read such pages would continue from writes that do
-//! not exist, and the next power loss would take them away, with all that was acknowledged after them.
+//! If the kernel cannot write a page, one fsync fails, and then the page counts as written. The page stays in memory
+//! with data that the disk lacks, also after the process has ended. A start that read such pages would rely on writes
+//! that never reached the disk. The next power loss would lose these writes, and everything that was acknowledged after
+//! them.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ pub(super) fn unsynced_files(dir: &Path, listing: &Listing) -> Vec<PathBuf> {
     newest.chain([dir.join("guard")].into_iter().filter(|guard| guard.exists())).collect()
 }
 
-/// Writes the pages of a file that the kernel has yet to write, and drops all of them from memory.
+/// Syncs a file, and then drops all its pages from the page cache.
 pub(super) fn sync_and_drop(path: &Path) -> Result<(), StorageError> {
     #[cfg(test)]
     DROPPED.with_borrow_mut(|dropped| dropped.push(path.to_path_buf()));
@@ -73,7 +74,7 @@ mod tests {
 
     #[test]
     fn the_next_read_is_one_of_the_disk() {
-        // Not so in tmpfs, or in a sandbox that emulates the kernel.
+        // Pages cannot be evicted in tmpfs, or in a sandbox that emulates the kernel.
         let file_system_evicts = is_read_from_disk(|path| {
             let file = File::open(path).unwrap();
             file.sync_all().unwrap();

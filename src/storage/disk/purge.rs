@@ -29,7 +29,7 @@ struct ClosedFile {
 pub(super) struct PurgePlan {
     closed: VecDeque<ClosedFile>,
     threshold_bytes: u64,
-    /// The first and last append file after the last purge. While they are the same, another purge has no effect.
+    /// The first and last append file after the last purge. Until one of them changes, another purge has no effect.
     last_purge: Option<(u64, u64)>,
     /// The size of the append files after the last purge.
     pub left_bytes: u64,
@@ -62,8 +62,9 @@ impl PurgePlan {
         }
     }
 
-    /// The groups whose old entries prevent a purge; empty if the log can be purged now, and `None` if there is no need
-    /// to. `bytes` is the size of all append files. If disk space is low, the log is purged even below the threshold.
+    /// The groups whose old entries prevent a purge; empty if the log can be purged now, and `None` if no purge is
+    /// needed. `bytes` is the size of all append files. If disk space is low, the log is purged even below the
+    /// threshold.
     pub fn obstacles(
         &mut self,
         (first, last): (u64, u64),

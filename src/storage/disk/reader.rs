@@ -12,8 +12,8 @@ use super::stored::{Entries, StoredEntry};
 use crate::ids::GroupId;
 use crate::storage::{ByteLimit, LogReader, StorageError};
 
-/// How many entries are requested at once. raft-engine allocates 72 bytes for each requested entry, even if it does not
-/// fit the limit.
+/// How many entries are requested at once. raft-engine allocates 72 bytes for each requested entry, even for entries
+/// beyond the byte limit.
 const CHUNK_ENTRIES: u64 = 1024;
 
 /// The largest byte limit of a request: raft-engine adds lengths as 32-bit numbers.

@@ -2,8 +2,8 @@
 //!
 //! raft-engine needs messages of the crate `protobuf` 2, and our entries are messages of `prost`. [`StoredEntry`] is a
 //! message for `protobuf` that contains an entry of `prost`. Its bytes are a format version, and then the entry as
-//! prost encodes it. `protobuf` is compiled without optimisation (Cargo.toml), so none of its code encodes or decodes
-//! entries.
+//! prost encodes it. No code of `protobuf` is used to encode or decode entries: it would be slow, because that crate is
+//! compiled without optimisation (Cargo.toml).
 
 use std::io::{self, BufRead};
 

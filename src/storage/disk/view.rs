@@ -67,14 +67,15 @@ pub struct LogContents {
 struct Fingerprint {
     is_locked: bool,
     listing: Listing,
-    /// The guard. If a node has the directory open, only its first files count: the log may grow while it is read.
+    /// The guard. If a node has the directory open, only `append_first` and `rewrite_first` are compared, because the
+    /// log may grow while it is read.
     guard: Option<Guard>,
 }
 
 impl Fingerprint {
     fn read(dir: &Path) -> Result<Self, StorageError> {
         let is_locked = directory::is_locked(dir)?;
-        // A damaged guard is the same before and after.
+        // A guard that cannot be read counts as `None`, so two fingerprints of a damaged directory are equal.
         let guard = GuardFile::read(&dir.join("guard")).ok().flatten();
         // The guard is read before the files, so that they hold at least what the guard records.
         let guard = guard.map(|guard| match is_locked {
@@ -189,7 +190,7 @@ impl DirectoryView {
         Ok(())
     }
 
-    /// Records an error that means damage, and returns any other one.
+    /// Adds an error that means damage to `damage`, and returns `Ok(None)` for it. Any other error is returned.
     fn note<T>(&mut self, result: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
         match result {
             Ok(value) => Ok(Some(value)),
@@ -202,7 +203,7 @@ impl DirectoryView {
     }
 }
 
-/// Replaces a guard that cannot be read: it accepts the files that exist.
+/// A substitute for a guard that is missing or cannot be read. It accepts the files that exist.
 fn permissive_guard(listing: &Listing) -> Guard {
     let first = |queue| listing.of(queue).first().copied().unwrap_or(1);
     Guard { append_first: first(FileQueue::Append), rewrite_first: first(FileQueue::Rewrite), ..Guard::default() }

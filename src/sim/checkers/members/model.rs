@@ -226,7 +226,8 @@ impl Draft {
                     self.is_same &= !member.seeks_vote;
                     member.seeks_vote = false;
                 } else {
-                    // As long as a member's data directory is unknown, any node could take its place: it gets no vote.
+                    // As long as a member's data directory is unknown, any node could take its place. So such a member
+                    // gets no vote.
                     if !state.members.contains_key(id) || identity == 0 || state.members[id].leaves_since > 0 {
                         return None;
                     }
