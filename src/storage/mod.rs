@@ -139,7 +139,8 @@ pub struct LogFigures {
     pub found_batch: u64,
     /// The number of the last durable batch.
     pub durable_batch: u64,
-    /// How often free disk space was found to be low. The node compacts the log each time this grows.
+    /// How often the log has requested a compaction: because free disk space was low, or because a large group kept
+    /// old files from being deleted. The node compacts the log each time this grows.
     pub shortages: u64,
     /// Free bytes on the disk at the last check.
     pub free_bytes: u64,

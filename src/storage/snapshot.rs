@@ -144,11 +144,11 @@ pub trait SnapshotStore: Send + Sync {
     /// The following files are also kept:
     ///
     /// - those that are being written;
-    /// - those that were finished since the start and have a higher index than their group's file in `names`,
-    ///   because their record may be about to be written;
+    /// - those that were finished since the start, were in no earlier call's `names`, and have a higher index than
+    ///   their group's file in `names`, because their record may be about to be written;
     /// - in each group, the partly received file with the highest index, if that is higher than those of the given
     ///   files;
-    /// - files that this store has not created.
+    /// - files whose names are not those of snapshot files.
     fn retain(&self, names: &[SnapshotName]) -> Result<(), StorageError>;
 }
 

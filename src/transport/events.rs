@@ -24,7 +24,7 @@ pub enum NetworkEvent {
         peer: NodeId,
         /// The peer's Hello.
         hello: Rc<Hello>,
-        /// The connection's number, unique in this process.
+        /// The connection's number, unique among this node's connections to peers.
         connection: u64,
     },
     /// From now on, another connection carries what is sent to `peer`. The peer has not restarted. Frames on the old
@@ -105,7 +105,7 @@ pub enum NetworkEvent {
         body: Vec<u8>,
     },
     /// A snapshot was received: its file is complete, checked and durable. Reported again if the connection broke
-    /// before its sender knew that.
+    /// before the sender received SnapshotDone.
     SnapshotReceived {
         /// The sender. The network has checked that the message is from this sender, and to this node.
         from: NodeId,
@@ -124,7 +124,7 @@ pub enum NetworkEvent {
         group: GroupId,
         /// The index whose state it contains.
         index: u64,
-        /// The snapshot is durable on the receiver, or the reason why this node has given up.
+        /// `Ok` if the snapshot is durable on the receiver, otherwise the reason why this node has given up.
         outcome: Result<(), String>,
     },
     /// A request of an operator's tool. [`Network::answer`](super::Network::answer) must answer it once.
@@ -141,7 +141,7 @@ pub enum NetworkEvent {
     },
     /// Requests of a client. [`Network::send_to_client`](super::Network::send_to_client) answers them.
     Client {
-        /// The connection's number, unique in this process.
+        /// The connection's number, unique among this node's connections to clients.
         connection: u64,
         /// The requests, in order.
         requests: Requests,

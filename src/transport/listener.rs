@@ -39,7 +39,7 @@ fn make_room(pending: &mut Vec<PendingHandshake>, source: IpAddr, options: &Netw
     let crowded_source = if of(source) > options.handshakes_per_address_max {
         Some(source)
     } else if pending.len() > options.handshakes_max {
-        // Of equal ones, `max_by_key` returns the last, which must be the oldest.
+        // `max_by_key` returns the last of equal items. The order is reversed so that this is the oldest.
         pending.iter().rev().map(|other| other.source).max_by_key(|source| of(*source))
     } else {
         None

@@ -12,13 +12,14 @@ use crate::transport::snapshots::frames::PIECE_BYTES_MAX;
 /// Limits and durations. The defaults are for production.
 #[derive(Clone)]
 pub struct NetworkOptions {
-    /// The largest body of a frame, and the most memory that its content may take. It must be the same on all nodes.
+    /// The limit for a frame's body, and for the memory of its decoded content. It must be the same on all nodes.
     pub frame_bytes_max: usize,
     /// A connection with more unsent bytes than this is closed.
     pub backlog_bytes_max: usize,
     /// Readers wait while more than this many bytes are queued for the driver.
     pub unread_bytes_max: usize,
-    /// Pending handshakes of incoming connections. If there are more, the oldest is dropped.
+    /// Pending handshakes of incoming connections. If there are more, the address with the most handshakes loses its
+    /// oldest. The Unix socket has its own count, and drops the new connection instead.
     pub handshakes_max: usize,
     /// Pending handshakes from one address. An IPv6 network of 64 bits counts as one address.
     pub handshakes_per_address_max: usize,
@@ -32,8 +33,8 @@ pub struct NetworkOptions {
     pub redial_min: Duration,
     /// The longest pause before dialling again.
     pub redial_max: Duration,
-    /// After a connection that has lasted this long, its peer is dialled again immediately, and then after the shortest
-    /// pause.
+    /// When a connection ends that has lasted this long, its peer is dialled again immediately, and the pauses start
+    /// again at the shortest.
     pub stable_after: Duration,
     /// A node counts as out of reach if it has dialled peers successfully, but no peer has dialled it for this long.
     pub out_of_reach_after: Duration,
@@ -62,7 +63,7 @@ pub struct NetworkOptions {
     pub client_connections_max: usize,
     /// Connections of clients from one address. All that use the Unix socket count as one address.
     pub client_connections_per_address_max: usize,
-    /// The largest frame of a client, and the most memory that its content may take.
+    /// The limit for the body of a client's frame, and for the memory of its decoded content.
     pub client_frame_bytes_max: usize,
     /// Pending requests of one client. Further ones are not read meanwhile.
     pub client_in_flight_max: usize,

@@ -35,7 +35,8 @@ pub(super) struct DiskWriter {
     synced: u64,
     options: LogOptions,
     purge: PurgePlan,
-    /// Groups too large for `renew`: the index before their first entry, and the limit in bytes.
+    /// Groups that `renew` found too large: the index before their first entry, and the limit in bytes at that time.
+    /// `renew` tries again when one of the two has changed.
     large: BTreeMap<GroupId, (u64, usize)>,
     guard_timer: GuardTimer,
     space: Space,
@@ -181,8 +182,8 @@ impl DiskWriter {
         Ok(())
     }
 
-    /// Writes the two probe entries of `block_cache.rs`, each in a batch of its own, and the first one together with
-    /// `first`. Syncs all of it.
+    /// Writes the two probe entries of `block_cache.rs`: one in the batch `first`, the other in a second batch. Syncs
+    /// both batches.
     fn write_probes(&mut self, mut first: LogBatch) -> Result<(), StorageError> {
         let [one, other] = block_cache::GROUPS;
         block_cache::add_probe(&mut first, one).map_err(|error| refused(&error))?;
@@ -245,7 +246,8 @@ impl DiskWriter {
         }
         let is_too_large = log_bytes > self.options.purge_threshold_bytes.saturating_mul(2);
         let bytes_max = match is_too_large {
-            // A group that cannot be compacted must not keep the whole log. It is tried again when the log has doubled.
+            // A group that cannot be compacted must not keep all files from being deleted, so the limit grows with the
+            // log. The limit is a power of two, so a group that is too large is tried again when the log has doubled.
             true => 1 << (log_bytes / RENEWED_PART_MAX).clamp(1, RENEWED_BYTES_MAX).ilog2(),
             false => usize::try_from(self.options.purge_threshold_bytes / RENEWED_PART).unwrap_or(usize::MAX),
         };

@@ -136,7 +136,7 @@ fn a_file_goes_from_store_to_store_byte_by_byte(from: &dyn SnapshotStore, to: &d
         assert_eq!((file.name(), file.head()), (&name, sent.head()));
         assert!(read(&file) == read(&sent) && bytes_of(&file) == bytes);
     }
-    // After a crash between the file's end and its record, the complete file exists.
+    // After a crash between finishing the file and writing its record to the log, the complete file exists.
     let receiver = to.receive(&name).unwrap();
     assert_eq!(receiver.offset(), name.bytes);
     assert_eq!(receiver.finish().unwrap().name(), &name);

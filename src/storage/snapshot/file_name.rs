@@ -7,7 +7,7 @@
 //! | `GROUP-INDEX-TERM.part` | being written by this node: its length and checksum are not known yet |
 //!
 //! The names contain all fields of a [`SnapshotName`]. Two nodes can have different files for the same index, and a
-//! received one must not replace another that the log names.
+//! received file must not replace the one that the log names.
 
 use super::{Head, SnapshotName};
 

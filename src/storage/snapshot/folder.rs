@@ -29,7 +29,8 @@ pub(crate) trait Folder: Send + Sync {
     /// Opens an existing file for reading and writing.
     fn reopen(&self, name: &str) -> io::Result<Arc<dyn Blob>>;
 
-    /// Renames a file atomically, and replaces an existing one of the new name. If that is open, it stays readable.
+    /// Renames a file atomically, and replaces an existing one of the new name. A replaced file that is open stays
+    /// readable.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file. If it is open, it stays readable.

@@ -40,7 +40,7 @@ pub(super) const META_BYTES_MAX: usize = 256 << 20;
 /// Length of the end piece.
 pub(super) const END_LEN: usize = PIECE_HEAD_LEN + 24;
 
-/// Length of the shortest file: a head, an empty engine's state, and an end.
+/// Length of the shortest file: a head, an empty piece for the engine's state, and the end piece.
 pub(super) const FILE_BYTES_MIN: u64 = (HEAD_LEN + PIECE_HEAD_LEN + END_LEN) as u64;
 
 pub(super) const HEAD_LEN: usize = 41;
@@ -276,8 +276,8 @@ enum Expected {
 
 impl Parser {
     /// Takes bytes until a piece is complete, and returns it. [`Self::raw`] and [`Self::payload`] are its data until
-    /// the next call. Returns `None` if all bytes are taken and the piece is incomplete. After an error, the piece is
-    /// to be discarded.
+    /// the next call. Returns `None` if all bytes are taken and the piece is incomplete. After an error, the caller
+    /// must discard the piece.
     pub fn feed(&mut self, bytes: &mut &[u8]) -> Result<Option<Piece>, Damage> {
         if self.is_returned {
             self.rewind();
@@ -337,7 +337,7 @@ impl Parser {
         self.offset.saturating_add(begun)
     }
 
-    /// The head. Its engine's state is complete if [`Self::has_meta`].
+    /// The head. The engine's state in it is complete if [`Self::has_meta`].
     pub fn head(&self) -> Option<&Head> {
         self.head.as_ref()
     }

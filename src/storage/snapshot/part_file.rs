@@ -60,7 +60,8 @@ impl PartFile {
         if !is_too_small() {
             return Ok(());
         }
-        // The free space is not in the text: it changes with each attempt, and only equal texts are logged less often.
+        // The text omits the free space, which changes with each attempt: the rate limit of log lines suppresses only
+        // equal texts.
         let detail = format!("it needs {} MiB of free space", needed.div_ceil(1 << 20));
         Err(StorageError::snapshot(self.path(), "receive", io::Error::new(io::ErrorKind::StorageFull, detail)))
     }

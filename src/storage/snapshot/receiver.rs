@@ -76,7 +76,7 @@ impl Receiver {
         }
     }
 
-    /// The received bytes belong to another file: removes all of them.
+    /// Refuses bytes that belong to another file. Everything received so far is removed when the receiver is dropped.
     fn mismatch(&mut self, what: &str) -> StorageError {
         self.part.discard_when_dropped();
         self.refusal(what)

@@ -104,8 +104,8 @@ impl SnapshotStore for Store {
 }
 
 impl Store {
-    /// The newest complete snapshot of a directory with only one group, for the echo driver, which has no log to name
-    /// its snapshot.
+    /// The newest complete snapshot of a directory with only one group, for the echo driver
+    /// (`src/bridge/echo.rs`), which has no log to name its snapshot.
     #[cfg(feature = "echo")]
     pub fn newest(&self) -> Option<SnapshotName> {
         let files = self.files(&mut self.0.pinned.lock()).ok()?;

@@ -62,7 +62,7 @@ pub fn view(dir: &Path, named: &[SnapshotName]) -> Result<Viewed, StorageError> 
     // Of this folder and store, only `list` and `open` are used, which change nothing.
     let folder = DiskFolder::new(dir, None);
     let listed = match dir.try_exists() {
-        // Data directories of the first builds have no directory for snapshots.
+        // Data directories that early builds have written have no directory for snapshots.
         Ok(false) => Vec::new(),
         _ => folder.list().map_err(|error| StorageError::io(dir, "list", error))?,
     };

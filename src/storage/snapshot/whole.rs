@@ -38,8 +38,7 @@ impl WholeFile {
             }
         }
         let head = reader.parser.head().filter(|head| is_head_of(head, &name)).cloned();
-        let head =
-            head.ok_or_else(|| StorageError::damaged(&path, "it contains another snapshot than its name says"))?;
+        let head = head.ok_or_else(|| StorageError::damaged(&path, "the snapshot in it does not match its name"))?;
         let file = Self { blob, path, name, head };
         let end = name.bytes.saturating_sub(END_LEN as u64);
         if !format::is_end(end, &file.read_at(end, END_LEN)?) {

@@ -56,7 +56,7 @@ pub enum CallError {
 
 /// The error for an answer that does not match the request.
 pub(super) fn mixed_up() -> CallError {
-    let reason = "the node answered another question: it does not follow the protocol";
+    let reason = "the node's answer does not match the request: it does not follow the protocol";
     CallError::Problem(Problem::new(ProblemKind::Refused, reason))
 }
 
@@ -117,8 +117,8 @@ impl ToolCall {
         Ok(Box::new(stream))
     }
 
-    /// The error for a failed handshake. The node may refuse this tool's certificate after the TLS handshake has ended
-    /// here.
+    /// The error for a failed handshake. The node's refusal of this tool's certificate can arrive after this side
+    /// has completed the TLS handshake.
     fn broken(&self, problem: LineError) -> CallError {
         let problem = match problem {
             LineError::Io(error) => match TlsHandshakeError::from(error) {

@@ -80,7 +80,7 @@ impl ToolCall {
         }
         let mut downloads = GroupDownloads::new(self, &table, scope);
         downloads.run(session, &mut backup, is_given_up)?;
-        // A call that is given up looks like members that cannot be reached, whose groups a stale backup leaves out.
+        // After a cancellation, all members seem unreachable. A stale backup would omit their groups and still succeed.
         if is_given_up.load(Ordering::Relaxed) {
             return Err(CallError::Lost("the call was given up, so the backup was not written".into()).into());
         }
@@ -90,7 +90,8 @@ impl ToolCall {
         Ok(Downloaded { index: name.index, written: backup.finish(missing)?, groups, groups_without_copy })
     }
 
-    /// Adds a snapshot's file to the backup. `piece` is its beginning, and `more` makes the request for an offset.
+    /// Adds a snapshot's file to the backup. `piece` is the file's beginning, and `more` builds the request for the
+    /// piece at an offset.
     pub(super) fn save(
         &self,
         session: &mut ToolConnection<'_>,

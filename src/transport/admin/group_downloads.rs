@@ -22,7 +22,7 @@ pub(super) struct GroupDownloads<'a> {
     call: &'a ToolCall,
     table: &'a GroupTable,
     scope: Scope,
-    /// The groups that are not in the backup yet, with the last node's reason.
+    /// The groups that are not in the backup yet, each with the reason why the last node asked could not send it.
     left: BTreeMap<GroupId, Problem>,
     saved: usize,
     removed: Vec<GroupId>,
@@ -45,7 +45,7 @@ impl<'a> GroupDownloads<'a> {
     /// Downloads the groups.
     ///
     /// # Errors
-    /// `session` ended, or the backup cannot be written. Groups that no node could send are no error yet.
+    /// `session` ended, or the backup cannot be written. Groups that no node could send are left to [`Self::finish`].
     pub fn run(
         &mut self,
         mut session: ToolConnection<'_>,

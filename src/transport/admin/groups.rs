@@ -89,7 +89,8 @@ pub struct GroupCopy {
     pub has_failed: bool,
 }
 
-/// How many groups there are. A node counts them as they change, so that its status costs the same with thousands.
+/// How many groups there are. A node updates these counts at each change, so that the cost of its status does not grow
+/// with the number of groups.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 #[cfg_attr(feature = "python", derive(pyo3::IntoPyObject))]
 pub struct GroupCounts {
@@ -110,7 +111,7 @@ pub struct GroupCounts {
     pub failed: u64,
 }
 
-/// A request for one group instead of the first one. It is a kind of request of its own, so that builds without groups
+/// A request about a group other than the first one. It is a separate kind of request, so that builds without groups
 /// refuse it. They would ignore a new field in an existing request, and change the first group.
 #[derive(Clone, PartialEq, Message)]
 pub struct InGroup {

@@ -24,7 +24,7 @@ pub const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The largest body of an AdminResponse frame.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
-/// The most bytes of a list in an answer, so that the answer fits into a frame.
+/// The maximum size of a list in an answer, so that the answer fits into a frame.
 const LIST_BYTES_MAX: usize = RESPONSE_BYTES_MAX - (1 << 10);
 
 /// The bytes that Protobuf adds to each item of a list: its tag and its length.
@@ -139,8 +139,8 @@ pub struct Release {
     /// The holder's fencing token.
     #[prost(uint64, tag = "2")]
     pub token: u64,
-    /// Whether the holder may lose its other locks, too. This concerns a client: it loses its session, and so all its
-    /// locks.
+    /// Whether to proceed even if the holder loses other locks, too. That happens if the holder is a client: it loses
+    /// its session, and so all its locks.
     #[prost(bool, tag = "3")]
     pub with_others: bool,
 }
@@ -574,7 +574,7 @@ fn encode(kind: FrameKind, message: &impl Message, bytes_max: usize) -> Result<V
 
 fn decode<M: Message + Default>(kind: FrameKind, body: &[u8]) -> Result<M, WireError> {
     let damaged = |problem: String| WireError::Body { kind, problem };
-    let bytes = checked(body).ok_or_else(|| damaged("its checksum does not fit".into()))?;
+    let bytes = checked(body).ok_or_else(|| damaged("its checksum is wrong".into()))?;
     M::decode(bytes).map_err(|error| damaged(error.to_string()))
 }
 

@@ -152,7 +152,7 @@ impl Tools {
             let problem = Problem::new(ProblemKind::Unknown, format!("the answer cannot be sent: {error}"));
             encode_response(&Response { number: response.number, answer: Some(Answer::Problem(problem)) })
         });
-        // An error message always fits.
+        // The encoded `Problem` always fits into a frame.
         entry.tool.answers.borrow_mut().push_back(frame.unwrap_or_default());
         entry.tool.news.notify_one();
     }

@@ -61,7 +61,7 @@ pub struct Reached {
     pub host: NodeId,
     /// The node's socket address; a placeholder for a Unix socket.
     pub endpoint: SocketAddr,
-    /// Whether the node lets clients use other groups than the first one.
+    /// Whether the node lets clients use groups other than the first one.
     pub serves_groups: bool,
     /// The connection.
     pub duplex: Duplex,

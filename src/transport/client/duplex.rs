@@ -22,7 +22,7 @@ pub const FRAME_BYTES_SOFT_MAX: usize = 256 << 10;
 /// The free space in the buffer for the first read.
 const ROOM_BYTES_MIN: usize = 8 << 10;
 
-/// The most free space for a read. The space doubles when a read fills it.
+/// The upper limit of the free space for a read. The space doubles when a read fills it.
 const ROOM_BYTES_MAX: usize = 256 << 10;
 
 /// A stream that carries a connection.

@@ -63,7 +63,7 @@ pub async fn handshake_with_host(
 /// The node's side, for a client on its Unix socket. Returns the protocol version of the connection.
 ///
 /// # Errors
-/// The handshake failed. The client was sent the reason.
+/// The handshake failed. If the node has refused the client's Hello, the client was sent the reason.
 pub(in crate::transport) async fn handshake_with_local_client(
     stream: &mut impl ClientStream,
     gate: &dyn Gate,

@@ -47,7 +47,7 @@ pub enum ClientRequest<'a> {
         /// from the client for this long.
         ttl_ns: u64,
     },
-    /// [`ClientRequest::Open`] for a session in another group than the first one. It can also be answered by
+    /// [`ClientRequest::Open`] for a session in a group other than the first one. It can also be answered by
     /// [`Reply::NoGroup`].
     OpenGroup {
         /// The client's session in the group, or 0 for a new one.
@@ -129,7 +129,7 @@ pub enum ClientAsk<'a> {
     /// The holders of locks: [`crate::transport::admin::messages::LockList`] in Protobuf. A client sends this only if
     /// the host's status shows that the host supports it.
     Locks {
-        /// The most holders to return.
+        /// The maximum number of holders to return.
         most: u64,
         /// Only this lock; empty for all.
         name: &'a str,
@@ -211,7 +211,7 @@ pub enum Reply<'a> {
         /// Its address; empty if unknown.
         address: &'a str,
     },
-    /// The host closes: the client should connect to another one now.
+    /// The host is closing: the client should connect to another one now.
     Parting,
     /// Answers [`ClientRequest::OpenGroup`]: this host cannot serve the group.
     NoGroup {
@@ -219,7 +219,7 @@ pub enum Reply<'a> {
         problem: Problem,
         /// The reason, and what to do.
         reason: &'a str,
-        /// The addresses of nodes that have the group, one a line.
+        /// The addresses of nodes that have the group, one per line.
         addresses: &'a str,
     },
 }
@@ -267,7 +267,7 @@ mod tag {
 }
 
 impl ClientRequest<'_> {
-    /// The most bytes that it takes in a frame.
+    /// An upper bound for the bytes that it takes in a frame.
     pub fn size(&self) -> usize {
         const FIXED: usize = 64;
         FIXED
@@ -369,7 +369,7 @@ impl Reply<'_> {
         }
     }
 
-    /// The most bytes that it takes in a frame.
+    /// An upper bound for the bytes that it takes in a frame.
     pub fn size(&self) -> usize {
         ANSWER_FIXED_BYTES
             + match self {

@@ -275,7 +275,7 @@ impl ServedClient {
     fn flush(&self, peers: &Peers) {
         let backlog_bytes_max = peers.options.client_backlog_bytes_max;
         let mut duplex = self.duplex.borrow_mut();
-        // A long answer alone must not disconnect a client that reads. So only what is left from earlier rounds counts.
+        // One long answer must not disconnect a client that keeps reading. So only bytes from earlier rounds count.
         let left_bytes = duplex.backlog_bytes();
         let (flushed, unsent) = (duplex.flush(), duplex.unsent_bytes());
         drop(duplex);
@@ -284,7 +284,7 @@ impl ServedClient {
             Ok(false) if left_bytes > backlog_bytes_max => {
                 peers.limits.reached(Limit::ClientBacklogBytes);
                 let reason = format!(
-                    "it did not read its answers: {unsent} bytes wait, and at most {backlog_bytes_max} may \
+                    "it did not read its answers: {unsent} bytes are unsent, and the limit is {backlog_bytes_max} \
                      (client_backlog_bytes)"
                 );
                 if peers.may_log_unauthenticated((self.source, "slow reader")) {
@@ -400,7 +400,7 @@ impl ServedClient {
         }
     }
 
-    /// Waits while this client has too many pending requests, or the driver too much unread data.
+    /// Waits while this client has too many pending requests, or the driver has too much unread data.
     async fn room(&self, peers: &Peers) {
         let is_full = || self.proposals.get() + self.calls.borrow().len() >= peers.options.client_in_flight_max.max(1);
         if is_full() {

@@ -49,7 +49,10 @@ pub enum SocketError {
     #[error("{0:?} is no socket, and stays as it is: give the node another path for its clients")]
     Occupied(PathBuf),
     /// The system reports an error.
-    #[error("cannot serve clients at {path:?}: {source}; is it in a directory that this user can write, and of {max} bytes at most?", max = PATH_BYTES_MAX)]
+    #[error(
+        "cannot serve clients at {path:?}: {source}; this user must be able to write to its directory, and the path \
+         must have at most {max} bytes", max = PATH_BYTES_MAX
+    )]
     Io {
         /// The path.
         path: PathBuf,

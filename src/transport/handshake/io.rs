@@ -195,7 +195,7 @@ async fn answer_over(stream: &mut MaybeTlsStream, front: &[u8], peers: &Peers) -
 
 /// Checks whether the dialer's certificate allows what the dialer claims to be. It must allow the dialer's role. A
 /// node's certificate must also be for one of the hosts at which this node dials that node. If this node knows no
-/// address of the dialer, which is then new or no member, the certificate must be for the host that the dialer
+/// address of the dialer, which is then new or not a member, the certificate must be for the host that the dialer
 /// advertises.
 fn check_certificate(stream: &MaybeTlsStream, hello: &Hello, peers: &Peers) -> Result<Rights, Refusal> {
     let rights = secure::rights(peers, stream)?;

@@ -88,7 +88,7 @@ pub struct Hello {
     pub speaks_every_ms: u32,
     /// The longest command that the sender accepts as the leader; 0 if unknown.
     pub max_entry_bytes: u64,
-    /// Whether the sender's clients can use other groups than the first one.
+    /// Whether the sender's clients can use groups other than the first one.
     pub serves_groups: bool,
     /// The number of the last write batch in the sender's log at this start, and at earlier starts, the latest first
     /// (rule S2). Empty in older builds.
@@ -336,7 +336,7 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
     let damaged = |problem| WireError::Body { kind, problem };
     read()
         .ok_or_else(|| damaged("its fields do not fit its length".into()))?
-        .map_err(|role| damaged(format!("this build knows no role {role}: upgrade it")))
+        .map_err(|role| damaged(format!("this build does not know role {role}: upgrade it")))
 }
 
 /// Encodes a whole Refuse frame. A long reason is cut.
@@ -414,7 +414,7 @@ pub fn check_ends(ours: &Hello, theirs: &Hello) -> Result<(), Refusal> {
 pub fn check_admin(me: NodeId, theirs: &Hello) -> Result<(), Refusal> {
     if theirs.from != 0 {
         let reason =
-            format!("a client or a tool is no node, but it says that it is node {}: it must send 0", theirs.from);
+            format!("a client or a tool claims to be node {}, but it is not a node: it must send 0", theirs.from);
         return Err(Refusal::new(RefusalCode::Malformed, reason));
     }
     if theirs.to != 0 && theirs.to != me {

@@ -84,7 +84,7 @@ impl Peers {
 
     /// Logs that TLS failed with an unauthenticated sender.
     pub fn refused_tls(&self, source: IpAddr, by_us: bool, from: SocketAddr, refusal: &Refusal) {
-        // The other side can choose its reason, so the limit ignores it.
+        // The other side can vary the reason, so the rate limit of log lines does not distinguish reasons.
         if !self.may_log_unauthenticated((source, by_us, "tls")) {
             return;
         }

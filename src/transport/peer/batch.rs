@@ -6,8 +6,8 @@ use crate::engine::command::Command;
 use crate::engine::GroupId;
 use crate::transport::wire::{self, FrameKind, Rejected, Size, WireError, HEADER_LEN, PROTOCOL_VERSION};
 
-/// The most weight ([`wire`]) of a frame with several items. Further items start another frame, so that the receiver
-/// can already handle the first.
+/// The maximum weight (memory once decoded, [`wire`]) of a frame with several items. Further items start another frame,
+/// so that the receiver can already handle the first.
 const FRAME_WEIGHT_SOFT_MAX: usize = 1 << 20;
 
 /// The memory of a larger buffer is freed once it is written.

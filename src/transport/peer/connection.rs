@@ -43,7 +43,7 @@ impl<T: Into<String>> From<T> for ConnectionEnd {
 
 /// A connection. [`Peers`], the dialer and the connection's tasks share it.
 pub(in crate::transport) struct Connection {
-    /// Its number, unique in this process.
+    /// Its number, unique among this node's connections to peers.
     pub number: u64,
     pub peer: NodeId,
     /// The peer's Hello.
@@ -107,8 +107,8 @@ impl Connection {
         for task in self.tasks.borrow_mut().drain(..) {
             task.abort();
         }
-        // The aborted tasks drop the socket only when the runtime gets to them, but the peer should know now. This
-        // fails if the peer has closed first.
+        // The aborted tasks drop the socket only when the runtime gets to them, but the peer should see the end of
+        // the stream now. The shutdown fails if the peer has closed first.
         let _ = self.writer.shut_down();
         self.closing.notify_waiters();
         true

@@ -79,8 +79,8 @@ impl Failures {
         self.0.iter().any(|(_, error)| error.is_refusal() && !error.is_other_node())
     }
 
-    /// Whether another attempt would fail in the same way: the handshake was refused with the right peer, or at every
-    /// address.
+    /// Whether another attempt would fail in the same way: the handshake with the right peer ended in a refusal, or
+    /// the handshakes at all addresses did.
     pub fn is_refusal(&self) -> bool {
         self.is_by_peer() || self.0.iter().all(|(_, error)| error.is_refusal())
     }

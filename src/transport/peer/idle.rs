@@ -65,7 +65,7 @@ pub(in crate::transport) async fn run(peers: Rc<Peers>) {
     let round = peers.options.speaks_every;
     loop {
         sleep(round).await;
-        // Readers that wait for the driver receive nothing, whatever the peers send.
+        // While the readers wait for the driver, they receive nothing, so silence says nothing about the peers.
         let is_reading = peers.events.unread_bytes() <= peers.options.unread_bytes_max;
         for connection in peers.connections() {
             if connection.idle.peer_speaks_every.is_zero() || peers.is_closing() {

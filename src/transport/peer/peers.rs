@@ -312,7 +312,7 @@ impl Peers {
             }
         };
         if peer.addresses.first().is_none() && peer.route().is_none() {
-            // It is neither dialled nor connected.
+            // This node neither dials the peer nor is connected to it.
             peers.remove(&id);
         }
         drop(peers);
@@ -462,7 +462,7 @@ impl Peers {
         self.peers.borrow().get(&id).map(|peer| peer.addresses.clone()).unwrap_or_default()
     }
 
-    /// The counters of the traffic to and from `id`. For an unknown peer they are new, and not stored.
+    /// The counters of the traffic to and from `id`. For an unknown peer, returns new counters that are not stored.
     pub fn traffic(&self, id: NodeId) -> Rc<Traffic> {
         self.peers.borrow().get(&id).map(|peer| Rc::clone(&peer.traffic)).unwrap_or_default()
     }
@@ -487,7 +487,7 @@ impl Peers {
         matches!(self.reach.get(), Reach::OnlyDials(since) if since.elapsed() >= self.options.out_of_reach_after)
     }
 
-    /// Asks `id` to dial this node and receive a snapshot over that connection, because this node may not be able to
+    /// Asks `id` to dial this node and receive a snapshot over that connection, because this node might be unable to
     /// dial `id`. Returns `false` if `id` is not connected.
     pub fn request_dial(&self, id: NodeId) -> bool {
         let is_asked = self.put(id, |batch| batch.formation(DIAL_REQUEST));

@@ -60,7 +60,7 @@ impl SocketWriter {
         backlog.push(buffer, written);
         if backlog.bytes() > backlog_bytes_max {
             return Err(format!(
-                "{} bytes are unsent where at most {backlog_bytes_max} may be: the peer or the network is too slow",
+                "{} bytes are unsent, and the limit is {backlog_bytes_max}: the peer or the network is too slow",
                 backlog.bytes()
             ));
         }

@@ -27,10 +27,10 @@ pub const DIAL_REQUEST: &[u8] = &[15 << 3, 1];
 /// The largest body of a SnapshotBegin frame.
 pub const BEGIN_BYTES_MAX: usize = 64 << 10;
 
-/// The most memory that the message of a SnapshotBegin frame may take.
+/// The limit for the memory of the decoded message of a SnapshotBegin frame.
 const BEGIN_WEIGHT_MAX: usize = 2 << 20;
 
-/// The most bytes of a file in one frame. A link that transfers this much within
+/// The maximum number of a file's bytes in one frame. A link that transfers this much within
 /// [`crate::transport::NetworkOptions::silence_timeout`] is fast enough for snapshots.
 pub const PIECE_BYTES_MAX: usize = 128 << 10;
 
@@ -69,7 +69,7 @@ impl Announced {
             return Err(format!("it is for group {group}, and its name for group {}", name.group));
         }
         if name.bytes == 0 || i64::try_from(name.bytes).is_err() {
-            return Err(format!("no snapshot's file has {} bytes", name.bytes));
+            return Err(format!("a snapshot's file cannot have {} bytes", name.bytes));
         }
         Ok(Self { message, name })
     }
@@ -94,7 +94,7 @@ pub fn encode_begin(group: GroupId, message: &Message) -> Result<Vec<u8>, WireEr
 pub fn decode_begin(group: GroupId, body: &[u8]) -> Result<Announced, WireError> {
     let kind = FrameKind::SnapshotBegin;
     let damaged = |problem: String| WireError::Body { kind, problem };
-    let mut fields = Fields { rest: checked(body).ok_or_else(|| damaged("its checksum does not fit".into()))? };
+    let mut fields = Fields { rest: checked(body).ok_or_else(|| damaged("its checksum is wrong".into()))? };
     let bytes = fields.string().ok_or_else(|| damaged("its fields do not fit its length".into()))?;
     let weight = wire::weigh_message(bytes).ok_or_else(|| damaged("its message is not Protobuf".into()))?;
     if weight > BEGIN_WEIGHT_MAX {
@@ -123,7 +123,7 @@ pub fn encode_data(group: GroupId, offset: u64, bytes: &[u8]) -> Result<Vec<u8>,
 /// It is damaged or empty.
 pub fn decode_data(body: &[u8]) -> Result<(u64, &[u8]), WireError> {
     let damaged = |problem: &str| WireError::Body { kind: FrameKind::SnapshotData, problem: problem.into() };
-    let mut fields = Fields { rest: checked(body).ok_or_else(|| damaged("its checksum does not fit"))? };
+    let mut fields = Fields { rest: checked(body).ok_or_else(|| damaged("its checksum is wrong"))? };
     let offset = fields.u64().ok_or_else(|| damaged("it is shorter than an offset"))?;
     if fields.rest.is_empty() {
         return Err(damaged("it contains no data"));

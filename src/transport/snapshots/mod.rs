@@ -51,7 +51,8 @@ use crate::transport::snapshots::frames::DIAL_REQUEST;
 use crate::transport::snapshots::frames::{Announced, PIECE_BYTES_MAX};
 use crate::transport::tls::stream::MaybeTlsStream;
 
-/// At least this many pieces are sent in a second. A slow sender sends small ones, so that it does not count as silent.
+/// The rate limit allows at least this many pieces per second: with a low limit the pieces are smaller, so that the
+/// receiver does not take the sender for silent.
 const PIECES_PER_S_MIN: u64 = 16;
 
 /// How many snapshots of groups besides the first one are sent to one peer at a time. A receiver accepts a few
@@ -75,10 +76,10 @@ pub(super) type VersionedStream = (u8, MaybeTlsStream);
 /// The transfers of one node.
 pub(super) struct SnapshotTransfers {
     pub store: Arc<dyn SnapshotStore>,
-    /// The most bytes of a file in one frame.
+    /// The maximum number of a file's bytes in one frame.
     pub piece_bytes: usize,
     rate: RefCell<Rate>,
-    /// Numbers for connections and transfers, unique in this process.
+    /// Numbers for connections and transfers, unique in this node.
     numbers: Cell<u64>,
     outgoing: RefCell<BTreeMap<(NodeId, GroupId), Outgoing>>,
     /// Oldest first.

@@ -305,7 +305,7 @@ fn take_piece(receiver: &mut dyn SnapshotReceiver, file_bytes: u64, body: &[u8])
     let (offset, piece) = decode_data(body)?;
     let expected = receiver.offset();
     if offset != expected {
-        return Err(damaged(format!("it is for offset {offset} where {expected} follows")).into());
+        return Err(damaged(format!("it is for offset {offset} instead of {expected}")).into());
     }
     if piece.len() as u64 > file_bytes.saturating_sub(offset) {
         return Err(damaged(format!("it goes beyond the {file_bytes} bytes of the file")).into());

@@ -65,8 +65,8 @@ enum Failure {
     Renewed,
     /// Another connection would fail as well.
     Final(String),
-    /// The receiver does not need or cannot store the snapshot, for example because its disk is full. That may take a
-    /// while to change.
+    /// The receiver does not need or cannot store the snapshot, for example because its disk is full. An immediate
+    /// retry would probably fail, too.
     NotStored(String),
 }
 

@@ -77,7 +77,7 @@ impl Rights {
             return Ok(());
         }
         let reason = match what {
-            "admin" => format!("{certificate} is no operator's: commands take one that names {ROLE_MARK}{what}"),
+            "admin" => format!("{certificate} is not an operator's: commands take one that names {ROLE_MARK}{what}"),
             _ => format!(
                 "{certificate} is limited to other roles: this needs one that names {ROLE_MARK}{what}, or no role"
             ),

@@ -41,11 +41,11 @@ const DAY_S: u64 = 24 * 60 * 60;
 /// The certificate files, all in PEM form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
-    /// This side's certificate, followed by those between it and the CA.
+    /// This side's certificate, followed by those of any intermediate CAs.
     pub cert: Option<PathBuf>,
     /// The private key of `cert`.
     pub key: Option<PathBuf>,
-    /// The certificates of the CAs that must have signed the other side's.
+    /// The certificates of the trusted CAs. One of them must have signed the other side's certificate.
     pub ca: PathBuf,
     /// The rights of a client without a certificate.
     pub anonymous: Rights,
@@ -138,7 +138,7 @@ impl Files {
     fn roots(&self, contents: &PemContents) -> Result<Arc<RootCertStore>, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates("ca", &contents.ca)? {
-            roots.add(certificate).map_err(|error| self.wrong("ca", format!("it is no CA's certificate: {error}")))?;
+            roots.add(certificate).map_err(|error| self.wrong("ca", format!("it is not a CA certificate: {error}")))?;
         }
         Ok(Arc::new(roots))
     }

@@ -120,10 +120,10 @@ fn otherwise(file: &[u8], text: &str) -> &'static str {
         // An ASN.1 sequence.
         Some(0x30) if !text.contains(DASHES) => {
             ", but a binary form: `openssl x509 -inform der` converts certificates, `openssl pkey -inform der` keys, and \
-             `openssl pkcs12 -nodes` what has a password"
+             `openssl pkcs12 -nodes` files with a password"
         }
         Some(_) if text.contains("-----END ") => ": its beginning is missing; copy the whole file",
-        Some(_) => ": that begins with -----BEGIN",
+        Some(_) => ": that form begins with -----BEGIN",
     }
 }
 

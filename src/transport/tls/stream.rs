@@ -1,5 +1,5 @@
-//! A connection that one task reads and writes in turn, with or without TLS: for handshakes and snapshots.
-//! `into_parts` splits it for connections on which both happen at the same time.
+//! A TCP connection with or without TLS, for handshakes, snapshots, clients and tools. After the handshake of a peer's
+//! connection, `into_parts` separates the socket from the TLS session.
 
 use std::io;
 use std::pin::Pin;

@@ -85,7 +85,7 @@ pub enum FrameKind {
     SnapshotOffset = 13,
     /// A piece of the snapshot's file.
     SnapshotData = 14,
-    /// The receiver is busy, or opens a connection that it has dialled. No body.
+    /// The snapshot's receiver is busy. Also its first frame on a connection that it has dialled. No body.
     SnapshotWait = 15,
     /// The whole file is durable on the receiver. No body.
     SnapshotDone = 16,
@@ -118,7 +118,7 @@ pub enum WireError {
     /// The decoded frame would take more memory than a frame may.
     #[error("a frame takes more than the {limit} bytes of memory that a frame may take: raise the frame limit on every node")]
     TooHeavy {
-        /// The most that is allowed.
+        /// The limit in bytes.
         limit: usize,
     },
     /// The frame does not have the protocol version of the connection.
@@ -167,7 +167,7 @@ impl Header {
     /// Reads the header at the start of `bytes`; `None` if it is incomplete.
     ///
     /// # Errors
-    /// A length above `body_bytes_max`, another version than `version`, an unknown kind.
+    /// The length is above `body_bytes_max`, the version is not `version`, or the kind is unknown.
     pub fn decode(bytes: &[u8], version: u8, body_bytes_max: usize) -> Result<Option<Self>, WireError> {
         let Some(header) = bytes.first_chunk::<HEADER_LEN>() else { return Ok(None) };
         let [l0, l1, l2, l3, found, kind, group @ ..] = *header;
@@ -446,7 +446,7 @@ fn retry_advice_of(byte: u8) -> RetryAdvice {
     known.into_iter().find(|advice| retry_advice_byte(*advice) == Some(byte)).unwrap_or_default()
 }
 
-/// Longer reasons are cut: no program reads them.
+/// Longer reasons are cut. That is harmless, because they are only for people: no program parses them.
 pub const REASON_BYTES_MAX: usize = 1024;
 
 /// Appends the body of a Rejected frame.

@@ -21,7 +21,7 @@ const BYTES_MAX: u64 = 8 << 20;
 pub struct Missing {
     /// Groups that were removed while the backup was made.
     pub removed: Vec<GroupId>,
-    /// Groups of which no node could send a copy.
+    /// Groups of which no node could send a copy. In a backup of only the first group: all other groups.
     pub without_copy: Vec<GroupId>,
 }
 

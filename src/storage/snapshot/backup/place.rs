@@ -85,13 +85,13 @@ impl Place {
         Ok(file)
     }
 
-    /// Replaces the last backup by the temporary file, durably.
+    /// Replaces the previous backup with the temporary file, durably.
     pub fn publish(&self) -> io::Result<()> {
         // The backup gets the permissions of the one that it replaces.
         if let Ok(last) = fs::metadata(&self.0) {
             fs::set_permissions(self.part(), last.permissions())?;
         }
-        // Opened first: if the directory cannot be read, the last backup stays.
+        // The directory is opened before the rename: if that fails, the previous backup stays.
         let folder = File::open(folder_of(&self.0))?;
         fs::rename(self.part(), &self.0)?;
         folder.sync_all()

@@ -117,7 +117,8 @@ fn checksum(former: &[u8], head: &[u8], files: &[SnapshotName], end: &[u8]) -> u
         let (mut checksum, mut bytes) = (name.checksum, name.bytes);
         if at == 0 {
             bytes = bytes.saturating_sub(former.len() as u64);
-            // The CRC-32 of the whole is that of its beginning, moved by the length of the rest, XOR that of the rest.
+            // Removes `former` from the first file's checksum. CRC-32 is linear: the checksum of the file is that of
+            // `former`, shifted by the length of the rest, XOR the checksum of the rest.
             let mut beginning = Hasher::new();
             beginning.update(former);
             beginning.combine(&Hasher::new_with_initial_len(0, bytes));
