@@ -23,7 +23,7 @@ pub type Token = u64;
 /// Marks the tokens of calls that the driver makes itself.
 pub const DRIVER_TOKEN: Token = 1 << 63;
 
-/// Both bits mark the tokens of calls that a node makes for its clients.
+/// A token with both of these bits belongs to a call that a node makes for a client, unless it is [`OWN_TOKEN`].
 pub const CLIENT_TOKEN: Token = DRIVER_TOKEN | 1 << 62;
 
 /// The token of calls that a node makes on its own initiative.

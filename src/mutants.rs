@@ -182,7 +182,8 @@ pub enum Mutant {
     CreateGroupTwice,
     /// A member gets several replicas of one group, and each is counted.
     PlaceTwiceOnOneHost,
-    /// A node passes messages of other groups than the first one to any of them.
+    /// A node passes the messages of all groups besides the first one to the same replica, whichever group they belong
+    /// to.
     MixUpGroups,
     /// A node that starts again forgets the logs of all groups but the first.
     GroupsStartAnew,

@@ -2,7 +2,7 @@
 //!
 //! Every Ready goes through this queue, even if it writes nothing: `on_persist_ready(n)` means that *every* Ready up to
 //! `n` is durable, so confirming an empty one at once would confirm entries whose fsync is still running. Messages that
-//! acknowledge entries wait here until these are durable.
+//! acknowledge entries wait here until those entries are durable.
 
 use std::collections::VecDeque;
 

@@ -50,7 +50,7 @@ pub struct Proposals {
     full: Option<Full>,
     /// Times in a row that the leader had no room.
     full_count: u32,
-    /// Why the leader has refused a command for good, such as one that is too long.
+    /// The reason of the leader's last permanent refusal of a command, such as that the command is too long.
     final_refusal: String,
     /// Proposals that were refused for good. [`Self::take_ended`] collects them.
     ended: Vec<(Token, Failure)>,
@@ -98,8 +98,9 @@ impl Proposals {
         !self.waiting.is_empty() && self.is_window_full()
     }
 
-    /// A change of the members may wait for minutes, such as for a learner. If no copy of it is in a log, it gets a new
-    /// number, so that the window can move on.
+    /// Gives the oldest proposal a new number if it is a change of the members and no copy of it can be in a log. Such
+    /// a change can wait for minutes, for example until a learner has caught up, and would keep the window from moving
+    /// on.
     fn renumber_first_change(&mut self) {
         let floor = self.window.floor;
         let first = self.window.get(floor);
@@ -283,7 +284,8 @@ impl Proposals {
             RetryAdvice::WhenRoom => self.window.replace(number, Attempt::Due),
             RetryAdvice::Later | RetryAdvice::Now => {
                 let pause = (1_u64 << pending.refusals.min(16)).min(pause_max);
-                // The leader holds a change for a while before it refuses it, so the pause need not grow.
+                // The leader holds a change of the members for a while before refusing it, so the pause need not grow
+                // for such a change.
                 pending.refusals += u32::from(!pending.command.is_membership());
                 self.window.replace(number, Attempt::Refused { by, retry: now + pause });
             }

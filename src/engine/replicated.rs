@@ -51,9 +51,9 @@ pub struct Replicated {
     pub coordination: Coordination,
     /// Sessions of clients.
     pub clients: ClientSessions,
-    /// Keys of commands that were applied.
+    /// Idempotency keys of commands that were applied.
     pub keys: Keys,
-    /// The groups besides the first one. Only the first group has them.
+    /// The groups besides the first one. This table is empty in the state of every other group.
     pub groups: GroupTable,
 }
 
@@ -191,7 +191,8 @@ impl Replicated {
     }
 }
 
-/// Whether raft-rs can load this configuration. It panics if there are no voters, or if a node is in two parts.
+/// Whether raft-rs can load this configuration. It panics if there are no voters, or if its sets of voters and learners
+/// contradict each other.
 pub(super) fn is_sound(conf: &ConfState) -> bool {
     let unique = |ids: &[u64]| {
         let mut seen = ids.to_vec();

@@ -67,8 +67,8 @@ pub struct Sessions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Session {
     boot: u64,
-    /// If two starts have the same boot number, the one whose command came first in the log counts: this is its nonce.
-    /// That happens when a copy of the data directory runs.
+    /// The nonce of the start whose commands are applied. Two starts have the same boot number if one runs on a copy of
+    /// the data directory. Then the start whose command comes first in the log counts.
     nonce: u64,
     floor: u64,
     /// Bit `i` is set if number `floor / 64 * 64 + i` was applied.

@@ -1,8 +1,8 @@
 //! Followers that were sent a snapshot and have yet to catch up with the log.
 //!
-//! While a large snapshot is sent, the log can grow by more than its trail ([`super::snapshots`]). If the leader
-//! compacted it meanwhile, the follower would need the next snapshot, and so on without end. So the leader keeps the
-//! log from that snapshot on, as long as the follower answers and makes progress.
+//! While a large snapshot is sent, the log can grow by more than its trail, the entries that a compaction keeps
+//! ([`super::snapshots`]). If the leader compacted it meanwhile, the follower would need the next snapshot, and so on
+//! without end. So the leader keeps the log from that snapshot on, as long as the follower answers and makes progress.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,8 @@ struct LaggingFollower {
 #[derive(Debug, Default)]
 pub struct SnapshotCatchUp {
     peers: BTreeMap<NodeId, LaggingFollower>,
-    /// The last compaction ended before this index, because a follower needs the entries up to it.
+    /// The index that the last compaction would have reached, if it stopped earlier because a follower still needed the
+    /// entries.
     kept_before: Option<u64>,
 }
 

@@ -19,8 +19,8 @@ use crate::storage::snapshot::SnapshotName;
 pub struct SnapshotPolicy {
     /// The application supports snapshots.
     pub possible: bool,
-    /// A snapshot is taken after this many entries, if their commands are at least as long as the last snapshot: so no
-    /// more bytes are written for snapshots than for the log (Raft thesis 5.1.3).
+    /// A snapshot is taken after this many entries, if their commands together have at least as many bytes as the last
+    /// snapshot. So no more bytes are written for snapshots than for the log (Raft thesis 5.1.3).
     pub entries: u64,
     /// A snapshot is taken after this many bytes of commands in any case.
     pub bytes: u64,
@@ -53,7 +53,8 @@ pub struct Snapshots {
     since: (u64, u64),
     /// The index and bytes of earlier snapshots, oldest first. The trail begins at one of them.
     earlier: VecDeque<(u64, u64)>,
-    /// A follower needs a newer snapshot.
+    /// A snapshot is due however little the log has grown: a follower needs a newer one, or the last one has failed or
+    /// was void.
     pub is_wanted: bool,
     /// The disk is almost full: a snapshot is taken once everything committed is applied.
     pub has_shortage: bool,
@@ -135,8 +136,8 @@ impl Snapshots {
         self.attempts.owed_ticks = if is_owed { self.attempts.owed_ticks + 1 } else { 0 };
     }
 
-    /// Whether the application has taken no snapshot for many election timeouts, although one is wanted: it hangs, or
-    /// there is no application.
+    /// Whether new members should not wait for a snapshot. Either none can be taken, because there is no application or
+    /// it does not support snapshots. Or one has been wanted or under way for many election timeouts.
     pub fn is_overdue(&self, election_ticks: usize) -> bool {
         !self.policy.possible || self.attempts.owed_ticks > OVERDUE_TIMEOUTS * election_ticks as u64
     }

@@ -4,16 +4,16 @@
 //! The follower need not wait for an election timeout. But all followers detect the end at the same time, and two
 //! candidates can split the votes, especially on busy machines. So they take turns: the connected voter whose id
 //! follows the leader's campaigns at once, and each further voter one pause later. A follower that is asked for its
-//! vote gives the candidate time to win. If its own log is longer than the candidate's, it moves up by one turn
-//! instead. The pauses double with each attempt; after a few, the ordinary election timeout decides.
+//! vote gives the candidate time to win. If its own log is more up to date than the candidate's, its turn comes one
+//! pause earlier instead. The pauses double with each attempt; after a few, the ordinary election timeout decides.
 
 use fastrand::Rng;
 
-/// An election timeout divided by this is the pause between two followers' first attempts: in a local network, that is
-/// longer than an election.
+/// The pause between two followers' first attempts is an election timeout divided by this. In a local network, an
+/// election takes less time than that pause.
 const PART: u64 = 20;
 
-/// Attempts after one leader's end.
+/// The most early campaigns of one follower after a leader's process has ended.
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Pause of a node that cannot campaign yet, because it has to apply or write something first.
@@ -70,7 +70,8 @@ impl Succession {
         }
     }
 
-    /// A candidate with a shorter log asks for this node's vote. It cannot win, so this node moves up by one turn.
+    /// A candidate whose log is less up to date asks for this node's vote. This node refuses it, and takes its own turn
+    /// one pause earlier.
     pub fn move_up(&mut self) {
         match &mut self.stage {
             SuccessionStage::Idle => {}
@@ -92,7 +93,7 @@ impl Succession {
     /// Whether this node is to campaign now.
     pub fn is_due(&mut self, now_ns: u64) -> bool {
         if self.stage == SuccessionStage::Draws {
-            // A candidate that this node votes for gets more time than one that has to ask again.
+            // If another candidate can win, this node gives it time: it pauses at least as long as after two attempts.
             let pause_ns = match self.attempts.max(2 * u32::from(self.has_rival)) {
                 0 => self.pause_ns.saturating_mul(self.earlier),
                 times => {

@@ -22,8 +22,8 @@ impl Now {
 
     /// How far this machine's wall clock is ahead of the cluster's; negative if it is behind. `others` are the
     /// [`Self::epoch_ns`] of the peers. The cluster's wall-clock time is the median of all clocks, so that one wrong
-    /// clock changes nothing. With an even number of clocks, it is the later of the two middle ones: if the time went
-    /// back, timers would claim ticks again.
+    /// clock changes nothing. With an even number of clocks, it is the later of the two middle ones. So a clock that is
+    /// behind does not set the cluster's time back, which would make timers claim past ticks again.
     pub fn ahead_ns(&self, others: impl Iterator<Item = i64>) -> i64 {
         let Some(own) = self.epoch_ns() else { return 0 };
         let mut all: Vec<_> = others.chain([own]).collect();

@@ -1,5 +1,5 @@
-//! Transfers of leadership (Raft thesis 3.10): for a call of the application, or because the leader closes or loses its
-//! vote.
+//! Transfers of leadership (Raft thesis 3.10): for a call of the application, or because the leader closes or is about
+//! to stop being a voter.
 //!
 //! During a transfer raft-rs takes no proposals, for up to an election timeout. It ignores an unsuitable target, and
 //! does not report the outcome. So a transfer starts only when a target is ready: connected, active, with everything
@@ -96,7 +96,7 @@ impl Transfers {
                     TransferStage::Idle | TransferStage::Waiting { .. } => self.wanted,
                 };
                 match under_way.filter(|other| *other != to) {
-                    Some(other) => Err(format!("leadership is on its way to node {other}: wait for the end of that")),
+                    Some(other) => Err(format!("leadership is on its way to node {other}: wait for that transfer")),
                     None => reachable(routes, to),
                 }
             }
@@ -135,7 +135,7 @@ impl Transfers {
         self.wanted.filter(|_| self.leaves_until.is_none())
     }
 
-    /// The connection to `peer` has ended or changed: the message of raft-rs that starts its election may be lost.
+    /// The connection to `peer` has ended or changed: the TimeoutNow message that makes the peer campaign may be lost.
     pub fn route_lost(&mut self, raw: &mut RawNode<LogView>, peer: NodeId) {
         if let TransferStage::Started { term, to } = self.stage {
             if to == peer && leads(raw, term) {
@@ -204,7 +204,7 @@ impl Transfers {
         match (to, self.named()) {
             (Some(to), _) if raft.lead_transferee != Some(to) && !mutants::on(Mutant::IgnoreAbortedTransfer) => {
                 let reason =
-                    "did not take over within an election timeout, so this node still leads: look into its log";
+                    "did not take over within an election timeout, so this node still leads: see the target's log";
                 Some(Err(format!("node {to} {reason}")))
             }
             (Some(_), _) => None,
@@ -248,7 +248,8 @@ impl Transfers {
         self.leaves_until.unwrap_or(u64::MAX)
     }
 
-    /// Ends calls whose deadline has passed. Without calls, the transfer is aborted; its target may still win.
+    /// Ends calls whose deadline has passed. If no call is left, and this node neither closes nor loses its vote, the
+    /// transfer is aborted; its target may still win.
     pub fn expire(
         &mut self,
         raw: &mut RawNode<LogView>,

@@ -80,7 +80,7 @@ impl Watches {
         answered.into_iter().map(|(token, _)| (token, ClaimAnswer::Holders(holders.to_vec()))).collect()
     }
 
-    /// Takes the calls that `table` answers, after a snapshot has replaced it.
+    /// A snapshot has replaced the table of locks. Takes the calls that the new `table` answers.
     pub fn replaced(&mut self, table: &Coordination) -> Vec<Answered> {
         let claims = std::mem::take(&mut self.claims);
         let claims = claims.into_iter().flat_map(|(claim, waiting)| waiting.into_iter().map(move |it| (claim, it)));

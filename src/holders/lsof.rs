@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// On other systems, only tests use it.
+/// The path of `lsof`. On other systems than macOS, only tests run it.
 const PROGRAM: &str = if cfg!(target_vendor = "apple") { "/usr/sbin/lsof" } else { "lsof" };
 
 /// The ids and names of processes that have this file open.

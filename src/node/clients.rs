@@ -24,14 +24,15 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The timeout of a renewal of sessions.
 const RENEWAL_TIMEOUT_NS: u64 = 5_000_000_000;
 
-/// The timeout of the check whether a session exists. It ends checks whose clients have disconnected.
+/// The timeout of the read barrier before a session is resumed. Without it, barriers of clients that have disconnected
+/// could pile up.
 const RESUME_TIMEOUT_NS: u64 = 60_000_000_000;
 
 /// How many times the sessions of connected clients are renewed within the shortest time to live among them.
 const RENEWALS: u32 = 4;
 
-/// The most locks that one client may hold and wait for, because every snapshot contains them. Requests that are not
-/// applied yet are not counted, so a client can exceed it.
+/// The most locks that one client may hold and wait for. They are limited because every snapshot contains them.
+/// Requests that are not applied yet are not counted, so a client can exceed the limit.
 const LOCKS_MAX: usize = 10_000;
 
 /// The reason that a client gets for failures without a more specific one.
@@ -170,7 +171,7 @@ struct WaitingCall {
 }
 
 impl HostedClients {
-    /// Returns the number of connected clients, and that of their pending calls.
+    /// Returns the number of connected clients, and the number of their pending calls.
     pub(super) fn counts(&self) -> (u64, u64) {
         (self.connected.len() as u64, (self.calls.len() + self.waiting.len()) as u64)
     }
@@ -329,7 +330,7 @@ impl HostedClients {
 
     fn propose_session_action(&mut self, context: &mut ClientContext<'_>, action: &SessionAction) {
         let token = self.next_token();
-        // Without a leader, renewals would pile up.
+        // Only renewals have a deadline: they are repeated, and would pile up while there is no leader.
         let is_renewal = matches!(action, SessionAction::Renew { .. });
         let deadline_ns = context.now.clock.boottime_ns.saturating_add(RENEWAL_TIMEOUT_NS);
         let deadline_ns = if is_renewal { deadline_ns } else { u64::MAX };

@@ -32,7 +32,7 @@ impl Node {
                 self.follow_address(peer, &hello.advertise, routes);
                 self.note_reached(peer, routes);
                 self.handle_report(peer, &hello.formation);
-                // The handshake may contain an earlier stage of forming the cluster than the present one.
+                // This node's stage of forming the cluster may have advanced since it sent its handshake.
                 self.send_reports(peer);
             }
             NetworkEvent::Routed { peer, lost, .. } => {
@@ -78,7 +78,7 @@ impl Node {
             NetworkEvent::Durable { from, group: LED_GROUPS, index: load } => self.groups.balance.learn(from, load),
             NetworkEvent::Durable { group, .. } if group != self.replica.group => {}
             // Before its cluster is formed, a node neither votes nor acknowledges entries (rule M1). A Raft message
-            // that arrives before is only early, so it is ignored without a warning.
+            // that arrives earlier is not a fault of its sender, so it is ignored without a warning.
             NetworkEvent::Raft { from, group, messages } if formed => {
                 for message in messages {
                     self.take_message(from, group, message);
@@ -132,7 +132,7 @@ impl Node {
                                 node = self.id,
                                 peer = to,
                                 index,
-                                "node {to} did not get the snapshot of entry {index}, which is tried again: {reason}"
+                                "node {to} did not get the snapshot of entry {index}, and it is sent again: {reason}"
                             );
                         }
                     }
@@ -197,7 +197,7 @@ impl Node {
     /// Logs a message of a group that this node does not have: it has not applied the group's creation yet, or has
     /// applied its removal.
     fn log_stray(&self, peer: NodeId, group: GroupId) {
-        tracing::debug!(node = self.id, peer, group, "node {peer} sends something of group {group}, which is not here");
+        tracing::debug!(node = self.id, peer, group, "node {peer} sent a message for group {group}, which is not here");
     }
 
     /// A peer's snapshot has arrived. raft-rs decides whether it is installed.
@@ -246,7 +246,8 @@ impl Node {
     /// Logs a message that the engine refuses. A correct peer's message can be outdated when it arrives, which is no
     /// reason for a warning.
     fn log_refused(&mut self, peer: NodeId, group: GroupId, kind: i32, refused: Refused) {
-        // A member that is removed from the cluster leaves the other groups first, and learns of it last.
+        // A member that is removed from the cluster is first removed from the other groups (rule G2). It keeps sending
+        // their messages until it learns of that.
         let leaves = group != FIRST_GROUP && refused == Refused::NotAMember;
         if refused.is_honest() || leaves {
             tracing::debug!(node = self.id, peer, group, kind, "a message came late: {refused}");

@@ -81,7 +81,8 @@ impl Members {
         let non_members = self.listed_non_members(listed);
         // An address that is now this node's own is not dialled.
         let is_there = |address: &&String| !address.is_empty() && **address != self.advertise;
-        // A listed node that is not a member may be a member under another id. So its address is tried for every peer.
+        // The node at a listed address may be a member under another id than the listed one. So the addresses of listed
+        // non-members are tried for every peer.
         let guesses =
             non_members.iter().filter_map(|peer| listed.get(peer)).filter(is_there).cloned().collect::<Vec<_>>();
         let all = self.formation.others().into_iter().chain(non_members);
@@ -355,8 +356,8 @@ impl transport::Gate for Gate {
     fn admit_admin(&self, hello: &Hello, is_local: bool) -> Result<(), Refusal> {
         let members = self.members.borrow();
         let (me, cluster) = (members.record.id, &members.record.cluster);
-        // Only tools are restricted to this machine. A node that requests to join comes from another one, and its role
-        // allows no other request.
+        // `admin_from` restricts only operators' tools. A node that requests to join comes from another machine, and
+        // its role allows no other request.
         if hello.role == Role::Admin && !is_local && self.admin_from == AdminFrom::Localhost {
             let reason = format!(
                 "node {me} takes commands of operators only from its own machine: call from there, or through an SSH \

@@ -1,6 +1,6 @@
 //! This node's replicas of groups besides the first one. The table in the first group's state says which groups there
 //! are, and on which members ([`crate::engine::group_table`]). The leader of each group adapts the group's members to
-//! that.
+//! the table.
 //!
 //! | file | what it is |
 //! |---|---|
@@ -40,11 +40,13 @@ use crate::port::{CallEnd, Cursor, DRIVER_TOKEN};
 use crate::storage::snapshot::SnapshotName;
 use crate::transport::admin::groups::GroupCounts;
 
-/// How long a node leads a group before it transfers leadership to the voter that is meant to lead or has less to do,
-/// and the time between two attempts. So the leaders are spread over the voters again after one has returned.
+/// How long a node leads a group before it transfers leadership to the group's preferred leader, or to a voter with
+/// less load. Also the time between two attempts. These transfers spread the leaders over the voters again after a
+/// voter has returned.
 const SPREAD_EVERY: Duration = Duration::from_secs(10);
 
-/// All groups together may keep as many entries in memory as the first one. Each group gets at most 1/16 of that.
+/// The groups besides the first one share as much memory for entries as the first group has. It is divided into at
+/// least this many shares, and each group gets one.
 const SHARES_MIN: usize = 16;
 
 /// When disk space is low, a group's log is compacted if it has this many entries or bytes.
@@ -59,11 +61,11 @@ struct GroupReplica {
     wakes_ns: u64,
     /// The number of pending calls that this node has made by itself.
     own: usize,
-    /// When this node may transfer leadership by itself.
+    /// The earliest time at which this node transfers leadership on its own initiative.
     spreads_at: Duration,
     /// Its clients; `None` if there never was one.
     clients: Option<Box<HostedClients>>,
-    /// The replica has moved to another member. Its log stays, in case that the replica returns (rule G4).
+    /// The replica has moved to another member. Its log stays, in case the replica returns (rule G4).
     is_former: bool,
     load: Load,
     /// What it adds to [`GroupReplicas::counts`].
@@ -99,7 +101,7 @@ pub struct GroupReplicas {
     polled: Vec<GroupId>,
     /// On the first group's leader: the disconnected voters, and since when they are disconnected.
     unreached: BTreeMap<NodeId, Duration>,
-    /// Whether a change of the table is pending that this node has requested by itself.
+    /// Whether this node has proposed a change of the table on its own initiative that has not ended yet.
     changes_table: bool,
     /// Removed groups, and the snapshots that their logs name until the removal is durable.
     removing: BTreeMap<GroupId, Vec<SnapshotName>>,
@@ -181,7 +183,7 @@ impl GroupReplicas {
         self.served.iter().filter(is_due).copied().collect()
     }
 
-    /// Has the next round poll this replica without waking it, and returns it.
+    /// Marks a replica to be polled in the next round, without waking it. Returns the replica.
     pub(super) fn poll_soon(&mut self, group: GroupId) -> Option<&mut Replica> {
         let found = self.replicas.get_mut(&group)?;
         self.due.insert(group);
@@ -416,8 +418,8 @@ impl Node {
         self.groups.iter().chain([&self.replica]).find_map(|replica| replica.engine.take_read_failure())
     }
 
-    /// The disk is almost full, or the log much too long: groups with much in the log take a snapshot, and remove the
-    /// log before it.
+    /// The disk is almost full, or the log is much too long. The first group, and all groups with a long log, take a
+    /// snapshot and remove the entries before it.
     pub fn handle_shortage(&mut self) {
         self.replica.engine.handle_shortage();
         self.groups.for_each(|replica| {

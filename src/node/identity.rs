@@ -33,11 +33,12 @@ pub struct NodeRecord {
     /// A random number, drawn at each start. It distinguishes two copies of a directory that are started at the same
     /// time.
     pub nonce: u64,
-    /// The nonces of earlier starts, latest first, at most [`EARLIER_MAX`]. A peer that has accepted a connection from
-    /// one of these starts refuses a copy of the directory that lacks it, however often the copy was started since.
+    /// The nonces of earlier starts, latest first, at most [`EARLIER_MAX`]. A peer remembers the nonce of the last
+    /// start that it has accepted. It refuses a copy of the directory that lacks that nonce, however often the copy was
+    /// started since.
     pub earlier: Vec<u64>,
-    /// The number of the last batch in the log at this start, and at earlier ones, latest first. Older releases did not
-    /// record it, so their starts are missing.
+    /// The number of the last batch (one atomic write) in the log at this start, and at earlier ones, latest first.
+    /// Older releases did not record it, so their starts are missing.
     pub found_batches: Vec<u64>,
     /// The stage of forming the cluster.
     pub stage: FormationStage,

@@ -1,6 +1,6 @@
 //! Changes of the members that a node requests by itself, one after the other. The leader binds a new member's id to
-//! its data directory (rule M1). A node that joined by name requests its vote. A node whose address or metadata have
-//! changed corrects them in the log, because the other nodes dial it at the address that is there.
+//! its data directory (rule M1). A node that joined by name requests its promotion to a voter. A node whose address or
+//! metadata have changed corrects them in the log, because the other nodes dial it at the address that is there.
 
 use super::gate::Members;
 use crate::engine::formation::Identity;
@@ -49,10 +49,10 @@ impl Initiative<'_> {
         bindings.next()
     }
 
-    /// Requests the vote of a node that joined by name. The leader grants it once the node has caught up. The same
-    /// change removes the former member of this name. That member's data directory is lost: otherwise this node would
-    /// have continued as that member. A former member without a name, such as a founder that was lost early, is
-    /// recognised by its address.
+    /// Requests that this node, which joined by name, becomes a voter. The leader promotes it once it has caught up.
+    /// The same change removes the former member of this name. That member's data directory is lost: otherwise this
+    /// node would have continued as that member. A former member without a name, such as a founder that was lost early,
+    /// is recognised by its address.
     fn promotion(&self) -> Option<Vec<Change>> {
         let (me, name, advertised) = (self.id(), self.name?, &self.members.advertise);
         let membership = self.engine.membership();
@@ -63,7 +63,8 @@ impl Initiative<'_> {
             let is_gone = **id != me && !(self.is_connected)(**id);
             let is_here = !member.address.is_empty() && member.address == *advertised;
             let is_same = member.metadata.get(NAME).map_or(is_here, |known| known == name);
-            // The leader removes one that is leaving, which has no vote. That can wait for a group that has lost its majority.
+            // A member that is already leaving is skipped: it has no vote, and the leader removes it. That removal can
+            // take long if a group has lost its majority, and must not delay the promotion.
             is_gone && member.leaves_since == 0 && (is_same || mutants::on(Mutant::DisplaceAnybody))
         });
         let gone = namesakes.map(|(id, _)| Change::Remove(*id));
@@ -87,8 +88,8 @@ fn unknown(name: Option<&String>, own: Option<&Metadata>, known: &Metadata) -> O
 }
 
 /// Returns the change that corrects a node's address, metadata and data directory in the log; `None` if they are right.
-/// Normally the leader binds the data directory. The node does so itself only if none is bound: it was added without
-/// one, and the cluster was recovered from it before a leader had bound it.
+/// Normally the leader binds the data directory. The node does so itself only if none is bound: the node was added
+/// without an identity, and the cluster was recovered from this node before a leader had bound its directory.
 fn correction(
     id: NodeId,
     identity: Identity,

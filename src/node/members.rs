@@ -85,16 +85,16 @@ impl Node {
         let gone = self.members.borrow_mut().gone(&before, &self.settings.listed, &routes.all_connected());
         self.report_formation(self.others().into_iter().chain(gone.iter().copied()));
         for gone in gone {
-            tracing::info!(node = self.id, peer = gone, "node {gone} is no member of the cluster any more");
+            tracing::info!(node = self.id, peer = gone, "node {gone} is no longer a member of the cluster");
             self.put(Output::StopDialling(gone));
             self.changes.leaving.entry(gone).or_insert(self.now.up + REMOVED_GRACE);
         }
-        // Listed nodes may since have joined.
+        // A listed node that was about to be disconnected as a non-member may have joined since.
         self.changes.leaving.retain(|id, _| !after.members.contains_key(id));
         self.stop_searching(routes);
     }
 
-    /// Once this node has a leader, stops dialling listed nodes that are no members, and addresses that are only
+    /// Once this node has a leader, stops dialling listed nodes that are not members, and addresses that are only
     /// guesses.
     pub(super) fn stop_searching(&mut self, routes: &dyn Routes) {
         if self.replica.engine.leader().0.is_none() {

@@ -308,7 +308,8 @@ impl Node {
                 effect => self.run_effect(effect, routes),
             }
         }
-        // The application has not been handed these proposals' effects yet, but their deadlines have passed.
+        // A proposal that was applied without a result, as in an installed snapshot, waits until the application has
+        // been handed its effect. It must still end at its deadline.
         if !mutants::on(Mutant::OvertakenOutlivesDeadline) {
             self.replica.answer_late(now.clock.boottime_ns, &mut self.outputs);
         }
@@ -336,7 +337,7 @@ impl Node {
             Effect::Leadership(leadership) => {
                 self.reporting.has_news = true;
                 if leadership.leader.is_none() {
-                    // The peers that lead groups may be out of reach as well.
+                    // The leaders of other groups may be unreachable too, and resting replicas would not notice.
                     self.groups.wake_all();
                 }
                 self.log_leader(self.replica.group, leadership.term, leadership.leader);
@@ -394,7 +395,7 @@ impl Node {
         self.hosting.first.connected_clients(self.now.up)
     }
 
-    /// Returns the number of connected clients, that of their pending calls, and the counts of their commands by
+    /// Returns the number of connected clients, the number of their pending calls, and the counts of their commands by
     /// outcome, for all groups.
     pub fn measured_for_clients(&self) -> (u64, u64, ForClients) {
         let counts = self.groups.all_clients().chain([&self.hosting.first]).map(HostedClients::counts);

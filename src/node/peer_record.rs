@@ -28,7 +28,7 @@ pub struct PeerRecord {
     /// The peer's disk holds everything committed up to this index. Committed entries are never removed from a log
     /// again (Raft paper 5.4, leader completeness); later ones may be.
     pub index: u64,
-    /// The peer's disk holds the log up to this batch, with the entries and votes of all groups.
+    /// The peer's disk holds the log up to this batch (one atomic write), with the entries and votes of all groups.
     pub batch: u64,
 }
 
@@ -94,8 +94,9 @@ impl PeerRecord {
         Ok(())
     }
 
-    /// Checks the log of all groups at the first start after the one that is remembered. Later starts do not count:
-    /// each writes to the log, so the log of an older copy would soon be long enough.
+    /// Checks that the peer's log, which all groups share, still had the remembered batch at the first start after the
+    /// remembered one. Later starts prove nothing: each writes to the log, so an older copy would soon reach that batch
+    /// number too.
     fn check_log(&self, ago: usize, hello: &Hello) -> Result<(), String> {
         match hello.found_batches.get(ago - 1) {
             Some(found) if *found < self.batch => {

@@ -45,8 +45,8 @@ impl Node {
     /// Makes a stage of forming the cluster durable.
     pub(super) fn store_stage(&mut self, stage: Option<FormationStage>) {
         // Only one stage is written at a time: while one set of the founders' identities is being written, no other set
-        // is considered (rule M1). Once the stage is durable, the formation returns the next one that follows from the
-        // peers' reports.
+        // is considered (rule M1). A stage that is dropped here is not lost: once the write is durable,
+        // `Formation::stored` derives the next stage from the peers' reports.
         let Some(stage) = stage.filter(|_| self.records.stages.is_empty()) else { return };
         let (number, record) = {
             let mut members = self.members.borrow_mut();

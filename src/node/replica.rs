@@ -133,7 +133,7 @@ impl Replica {
     /// Returns the locks and their holders, as of this node's applied index: at most `most` holders, and only those of
     /// the lock `name` unless that is empty.
     pub fn locks_for_people(&self, most: u64, name: &str) -> LockList {
-        // One answer has no room for more.
+        // A longer list would not fit into one answer.
         let most = usize::try_from(most).unwrap_or(usize::MAX).min(LISTED_HOLDERS_MAX);
         let held = self.engine.coordination().held(most, Some(name).filter(|name| !name.is_empty()));
         LockList::new(held, most, self.engine.status().timestamp_ns)

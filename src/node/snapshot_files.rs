@@ -1,5 +1,5 @@
-//! When the files of unused snapshots are removed. Thousands of groups can take snapshots at the same time, and each
-//! removal looks at all files.
+//! When the files of unused snapshots are removed. Removals are batched, because each one looks at all files, and
+//! thousands of groups can take snapshots at the same time.
 
 use std::time::Duration;
 

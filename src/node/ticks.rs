@@ -33,8 +33,8 @@ pub struct NextWakeup {
 }
 
 impl Node {
-    /// Begins a round. Counts the ticks that this node has slept through before it handles new events, which came
-    /// later.
+    /// Begins a round. First counts the ticks that this node has slept through, because they were due before the events
+    /// of this round arrived.
     pub fn begin_round(&mut self, now: Moment) {
         self.now = now;
         let (before, tick) = (self.ticks.count, self.settings.tuning.tick());
@@ -48,7 +48,8 @@ impl Node {
         self.ticks.has_slept = self.ticks.count > before;
     }
 
-    /// Does what is due with every tick, once even if several were slept through. Returns whether the clock has ticked.
+    /// Does the work that is due at each tick. It is done only once, even if the node has slept through several ticks.
+    /// Returns whether the clock has ticked.
     pub(super) fn tick(&mut self, routes: &dyn Routes) -> bool {
         let now = self.now.up;
         let is_due = now >= self.ticks.next;

@@ -7,9 +7,9 @@ use crate::engine::FORWARDED_BYTES_MAX;
 use crate::transport;
 use crate::transport::client::messages::REQUESTS_SPARE_BYTES;
 
-/// How often a node sends something on each connection to a peer: twice in an election timeout, within these bounds.
-/// With a shorter interval, nodes under load would take connected peers for silent. With a longer one, operators would
-/// wait too long for a lost connection to be detected.
+/// How often a node sends something on each connection to a peer: twice in an election timeout, within these bounds. A
+/// connection is closed after a few intervals of silence. With a shorter interval, nodes under load would close working
+/// connections. With a longer one, a dead connection would be detected too late.
 const SPEAKS_EVERY_MIN: Duration = Duration::from_millis(500);
 const SPEAKS_EVERY_MAX: Duration = Duration::from_secs(5);
 
@@ -35,7 +35,8 @@ pub struct Tuning {
     pub max_unapplied_bytes: usize,
     /// The most bytes of entries that are kept in memory for peers and readers.
     pub entry_cache_bytes: usize,
-    /// A snapshot is taken after this many applied entries; `u64::MAX` for never.
+    /// A snapshot is taken after this many applied entries, once they have at least as many bytes as the last snapshot;
+    /// `u64::MAX` for never.
     pub snapshot_entries: u64,
     /// A snapshot is taken after this many bytes of applied entries; `u64::MAX` for never.
     pub snapshot_bytes: u64,
@@ -43,7 +44,7 @@ pub struct Tuning {
     pub snapshot_trail: u64,
     /// The size of the log's files at which they are purged, in bytes.
     pub log_bytes: u64,
-    /// The most bytes of a snapshot that are sent to one peer in a second.
+    /// The most bytes of snapshots that are sent in a second, to all peers together.
     pub snapshot_rate: u64,
     /// The time limit for a handshake.
     pub handshake_timeout: Duration,
@@ -51,7 +52,7 @@ pub struct Tuning {
     pub max_clients: usize,
     /// The most connected clients from one address.
     pub max_clients_per_address: usize,
-    /// Whether the node may listen on other addresses than loopback without encryption.
+    /// Whether the node may listen on non-loopback addresses without encryption.
     pub insecure: bool,
     /// The files of this node's certificates; without them, connections are not encrypted.
     pub tls: Option<transport::tls::Files>,

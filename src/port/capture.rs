@@ -308,7 +308,7 @@ impl Job {
         self.wake_waiting(self.state.lock());
     }
 
-    /// Wakes the application and its thread if they wait for room.
+    /// Wakes the application if it waits for room, on its event loop or in a blocked thread.
     fn wake_waiting(&self, mut state: MutexGuard<'_, CaptureState>) {
         let waiting = state.waiting.take();
         self.changed.notify_all();

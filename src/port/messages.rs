@@ -134,7 +134,7 @@ pub enum Request {
     },
     /// From now on, move this client's cursor with that of the host's application. Otherwise only results move it.
     Follow,
-    /// The application has something to do at this replicated time.
+    /// The application needs an entry at this replicated time. The leader appends one when the time has come.
     Alarm {
         /// In nanoseconds; `u64::MAX` for none.
         at_ns: u64,

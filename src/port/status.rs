@@ -121,14 +121,15 @@ pub struct Measured {
     pub refusals: Refusals,
 }
 
-/// Commands that this node has proposed for clients, by their outcome. Commands for locks are not counted.
+/// Commands that this node has proposed for clients, by their outcome. Commands about locks, and those that create or
+/// remove groups, are not counted. Nor are commands whose connection or node ends first.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ForClients {
     /// Applied.
     pub applied: u64,
     /// Certainly not committed.
     pub refused: u64,
-    /// Unknown, because the connection or this node ended first.
+    /// Unknown: the client stopped waiting, or the command failed while an earlier attempt may be in a log.
     pub unknown: u64,
     /// Time from the arrival to the result, for applied commands.
     pub latency: Histogram,
@@ -141,7 +142,7 @@ pub struct SnapshotCounts {
     pub taken: u64,
     /// Failed in the application or on the disk.
     pub failed: u64,
-    /// Received from a leader and installed.
+    /// Received from a leader and passed to raft-rs, which installs them unless they are outdated.
     pub installed: u64,
     /// Completely sent to a peer.
     pub sent: u64,

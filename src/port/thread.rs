@@ -102,7 +102,7 @@ where
     let (port, wake) = port(0, status, application);
     let driver_port = port.clone();
     let start = move || -> Pin<Box<dyn Future<Output = ()>>> {
-        let fatal = Some(Fatal::here("the node or client to which this belongs has ended".to_owned()));
+        let fatal = Some(Fatal::here("the node or client on whose thread this client runs has ended".to_owned()));
         let stopped = Stopped { completions: driver_port.completions.clone(), fatal };
         Box::pin(async move {
             let mut stopped = stopped;

@@ -10,7 +10,8 @@
 //! | [`storage`] | `MemStorage`, and the adapter for storages in Python |
 //! | [`config`], [`numbers`], [`errors`], [`logging`], [`panics`] | configuration, `IntEnum`s, exceptions, logs, panics |
 //!
-//! Python only gets values, which are copied or moved out of raft-rs.
+//! Python gets no references into raft-rs: values are copied or moved out of it. `Raft` and `RaftLog` keep their
+//! `RawNode`, and read its current state in each call.
 
 pub mod changer;
 pub mod config;

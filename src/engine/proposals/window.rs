@@ -19,7 +19,7 @@ pub(super) enum Attempt {
     Forwarded { to: NodeId, term: u64, retry: u64 },
     /// Refused by the leader. The next attempt is due at tick `retry`, after a reconnect, or under another leader.
     Refused { by: NodeId, retry: u64 },
-    /// Refused for good, such as for its length, while an earlier attempt may be in a log. If the command is not
+    /// Refused for good, for example as too long, while an earlier attempt may be in a log. If the command is not
     /// applied by tick `until`, and no other leader takes it, its outcome is unknown.
     Barred { until: u64 },
 }
@@ -40,7 +40,7 @@ pub(super) struct Pending {
     pub command: Command,
     pub deadline_ns: u64,
     pub attempt: Attempt,
-    /// Attempts, and how many of them were refused, so that nothing was appended.
+    /// The number of attempts, and how many of them were refused. A refused attempt has appended nothing.
     pub attempts: u32,
     pub refused: u32,
     /// Refusals in a row. The pause doubles with each.
@@ -122,7 +122,7 @@ impl Window {
         Some(pending)
     }
 
-    /// Subtracts an attempt of `bytes` from the counters.
+    /// Subtracts an attempt from the counters. `bytes` is the length of its command.
     fn ended(&mut self, attempt: Attempt, bytes: usize) {
         match attempt {
             Attempt::Due => self.due -= 1,

@@ -34,7 +34,7 @@ impl Node {
         if it.is_former {
             return Err("the group has moved to another node".into());
         }
-        // The last application, if there was one, has been handed entries that this one lacks.
+        // The previous application, if there was one, has been handed entries that the new one lacks.
         if !matches!(it.application, Application::Missing) {
             it.end_calls(&mut self.outputs);
             it.replica.restart_application();

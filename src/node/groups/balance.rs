@@ -9,7 +9,8 @@ use crate::engine::{GroupId, NodeId};
 /// How often a node adds up its load. In this file, that is a *round*.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// A node transfers one group in so many rounds, so that the next choice sees what the last one has changed.
+/// To balance the load, a node transfers at most one group in this many rounds. So the effect of one transfer is
+/// measured before the next is chosen.
 const ROUNDS_PER_TRANSFER: u32 = 3;
 
 /// A group with less load counts as idle. All loads are in the unit of [`super::load::Load::per_s`].
@@ -41,8 +42,8 @@ pub struct Balance {
     reported: Option<u64>,
     /// The load that each peer has reported. Peers without a report are missing.
     peers: BTreeMap<NodeId, f64>,
-    /// The load that this node has transferred to each peer since its report. It is forgotten with the next choice,
-    /// because a transfer can fail.
+    /// The load that this node has transferred to each peer since that peer's last report. It is forgotten with the
+    /// next choice, because a transfer can fail.
     given: BTreeMap<NodeId, f64>,
     /// How many times this node has let busier nodes transfer first.
     waited: usize,
@@ -98,7 +99,8 @@ impl Balance {
         self.given.remove(&peer);
     }
 
-    /// The connection to a peer is lost. It may have another load when it returns, or an older release.
+    /// The connection to a peer is lost. When the peer returns, it may have a different load, or run an older release
+    /// that reports none.
     pub fn forget(&mut self, peer: NodeId) {
         self.peers.remove(&peer);
     }
@@ -140,8 +142,8 @@ impl Balance {
             self.waited = 0;
             return None;
         };
-        // If all nodes chose the same idle node at once, it would become the busiest. So the busiest node goes first.
-        // It may have no group that helps, so the others wait for a few rounds only.
+        // If all nodes chose the same idle node at once, it would become the busiest. So busier nodes transfer first.
+        // They may have no group that is worth transferring, so this node skips only one choice for each of them.
         let theirs = self.load_of(to).unwrap_or_default();
         let is_first = |(id, load): &(&NodeId, &f64)| **load > self.own || **load == self.own && **id < me;
         let before = self.peers.iter().filter(|it| outweighs(*it.1, theirs) && is_first(it)).count();

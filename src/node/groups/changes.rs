@@ -6,17 +6,18 @@ use crate::engine::group_table::Placement;
 use crate::engine::membership::{Change, Member, Membership, CHANGES_MAX};
 use crate::engine::{GroupId, NodeId};
 
-/// The next step of changes that give a group the members of its cluster; empty if it has them already. `conf` has the
-/// cluster's voters and learners. They may be outdated on this node, so a member is removed only if it is known to
-/// leave the cluster.
+/// Returns the next changes that bring a group's members closer to the cluster's; empty if none is needed or possible
+/// now. `conf` has the cluster's voters and learners. They may be outdated on this node, so a member is removed only if
+/// it is known to leave the cluster.
 pub(super) fn next_changes(
     group: GroupId,
     (members, votes): (&Membership, &ConfState),
     (cluster, conf): (&Membership, &ConfState),
     is_connected: impl Fn(NodeId) -> bool,
 ) -> Vec<Change> {
-    // All groups created before `leaves_since` retire the member, even if they lack it: a node that lags behind could
-    // still add it.
+    // Every group that was created before a member began to leave (`leaves_since`) must record that member's id as
+    // removed. If the group lacks the member, it adds and then removes it. Otherwise a leader of the group that lags
+    // behind in the first group's log could still add the member.
     let leaves = |member: &Member| group < member.leaves_since;
     let is_new = |id: &NodeId| !members.members.contains_key(id) && !members.retired.contains(*id);
     let joins = |member: &Member| leaves(member) || member.leaves_since == 0 && member.identity != 0;
@@ -25,7 +26,7 @@ pub(super) fn next_changes(
         let member = Member { identity: *identity, ..Member::default() };
         Change::AddLearner { id: *id, member }
     });
-    // The founders of a group are known without their data directories, which a promotion needs.
+    // A group does not know the identities of its founders' data directories, and a promotion needs the identity.
     let unbound = members.members.iter().filter(|(id, member)| member.identity == 0 && votes.learners.contains(id));
     let bound = unbound.filter_map(|(id, _)| {
         let identity = cluster.members.get(id)?.identity;
@@ -39,7 +40,8 @@ pub(super) fn next_changes(
     // A leader that loses its vote needs a successor that is a voter already.
     let has_successor = votes.voters.iter().any(|id| conf.voters.contains(id) && !is_gone(id));
     let removed = members.members.keys().filter(|id| has_successor && is_gone(id)).map(|id| Change::Remove(*id));
-    // A disconnected learner would delay all changes.
+    // Only connected learners are promoted: a promotion waits until the learner has caught up, and would delay all
+    // other changes.
     let promoted = conf.voters.iter().filter(|id| votes.learners.contains(id) && !is_gone(id) && is_connected(**id));
     let demoted = conf.learners.iter().filter(|id| has_successor && votes.voters.contains(id) && !is_gone(id));
     let changed = promoted.map(|id| Change::Promote(*id)).chain(demoted.map(|id| Change::Demote(*id)));

@@ -119,7 +119,7 @@ impl Node {
     fn listed(&self, id: GroupId, group: &Group) -> ListedGroup {
         let copy = self.groups.copy(id);
         let members = match (copy, &group.placement) {
-            // Not the group's membership, which also has nodes from which its replica has moved away.
+            // Voters and learners only. The group's `Membership` also lists nodes whose replicas have moved away.
             (Some(it), _) => {
                 let conf = it.replica.engine.conf_state();
                 conf.voters.into_iter().chain(conf.learners).collect::<BTreeSet<_>>().into_iter().collect()

@@ -8,7 +8,7 @@ use crate::engine::Volume;
 /// The time over which the rate is an average, in seconds. Older commands count exponentially less.
 const AVERAGE_S: f64 = 10.0;
 
-/// So many bytes of commands are as much work for a leader, which sends them to all followers, as one more command.
+/// This many bytes of commands count as one more command in the load, because the leader sends them to all followers.
 const BYTES_PER_COMMAND: f64 = 1024.0;
 
 /// The most samples in [`Load::points`].
@@ -83,8 +83,8 @@ impl Load {
         (self.commands_per_s + self.bytes_per_s / BYTES_PER_COMMAND) * self.rest(now_ns)
     }
 
-    /// About how many bytes the commands in the log have. Between two samples, all commands count as equally long. What
-    /// was applied before the node's start is not counted.
+    /// An estimate of the size of the commands in the log, in bytes. Between two samples, all commands count as equally
+    /// long. What was applied before the node's start is not counted.
     pub fn log_bytes(&self, volume: &Volume) -> u64 {
         let next = self.points.iter().position(|(index, _)| *index > volume.truncated).unwrap_or(self.points.len());
         let after = self.points.get(next).copied().unwrap_or((volume.applied, volume.bytes));

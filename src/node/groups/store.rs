@@ -51,7 +51,7 @@ impl GroupStore {
         settings.has_objects = true;
         settings.max_fresh_bytes /= shares;
         settings.entry_cache_bytes /= shares;
-        // Until an application uses the group.
+        // No snapshot can be taken until an application uses the group.
         settings.snapshots.possible = false;
         let opening = Opening { group: id, state, snapshot, durable: None, is_fresh: first_write.is_some() };
         let engine = Engine::new(&settings, opening, self.reader.clone(), &self.logger)?;

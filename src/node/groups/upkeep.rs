@@ -145,15 +145,15 @@ impl Node {
         chosen
     }
 
-    /// The cluster's leader notes which voters are out of reach for so long that their replicas have to move, and which
-    /// have returned.
+    /// The first group's leader records in the table which voters have been unreachable for so long that their replicas
+    /// have to move, and which have returned.
     fn tick_absence(&mut self, routes: &dyn Routes) {
         let (engine, now, unreached) = (&self.replica.engine, self.now.up, &mut self.groups.unreached);
         let table = engine.groups();
         if engine.leader().0 != Some(self.id) || !table.has_placements() {
             return unreached.clear();
         }
-        // An absence counts only from when this node leads: before that, it may have been the one out of reach.
+        // An absence counts only from when this node leads: before that, this node itself may have been cut off.
         let voters = engine.conf_state().voters;
         let is_reached = |id: NodeId| id == self.id || routes.is_connected(id);
         unreached.retain(|id, _| voters.contains(id) && !is_reached(*id));
