@@ -24,9 +24,9 @@ Kind: TypeAlias = Literal[
 
 - Not sent: there was no connection ("unreachable"), or the node or the client ended the handshake ("turned-away").
 - Sent, and no answer came: "lost".
-- The node has answered that it does not know whether it carried out the request ("unknown"), has "refused" it, does not
-  lead ("not-leader"), "timed-out" or was "closed" before it was done, does not know this kind of request
-  ("unsupported"), or has no formed cluster yet ("forming").
+- The node has answered. It does not know whether it carried out the request ("unknown"), has refused it ("refused"), is
+  not the leader ("not-leader"), reached the deadline ("timed-out") or was closed ("closed") before it was done, does
+  not know this kind of request ("unsupported"), or has no formed cluster yet ("forming").
 """
 
 

@@ -59,7 +59,7 @@ class Coordinates(abc.ABC):
 
     What these methods have in common:
 
-    - `name`: the same on all nodes. Each method has names of its own: a lock and an election of one name are
+    - `name`: the same on all nodes. Each method has a separate namespace: a lock and an election with the same name are
       independent.
     - `ttl`: seconds. A node without contact to the cluster for this long loses its locks and its places in their
       queues. So does a node whose event loop is blocked, since the loop renews them. Choose a `ttl` longer than a
@@ -173,8 +173,9 @@ class Coordinates(abc.ABC):
         - "run": all missed ticks run, one after the other. If a node dies during a tick, that tick runs again, with the
           same `Tick.token`, until one node has finished it.
 
-        The cluster forgets a timer if no node has waited for it for an interval and a minute; with "run", for two
-        intervals and 30 days. A program that leaves the loop by `break` gives the timer up, after `ttl` at the latest.
+        The cluster forgets a timer that no node has waited for during one interval plus a minute; with "run", during
+        two intervals plus 30 days. If a program leaves the loop by `break`, other nodes can take over the timer after
+        `ttl` at the latest.
 
         Raises at once if the node is not running; when it is closed later, the iteration ends. See `Coordinates` for
         the rest.
@@ -243,7 +244,7 @@ class Coordinates(abc.ABC):
         return LockMetrics() if self._held is None else self._held.metrics()
 
     def _leave_own_locks(self) -> list[str]:
-        """Release the locks of the current task, which closes this node or client; return their names."""
+        """Release the locks of the current task, because that task closes this node or client; return their names."""
         return [] if self._held is None else self._held.give_up_own()
 
     async def _leave_locks(self) -> float:
@@ -430,7 +431,7 @@ class Calls(Coordinates, Generic[R]):
     ) -> list[R] | list[R | RaftError]:
         """Propose each of `items`, and return the results in the same order. Faster than a `propose` for each.
 
-        Each item is a proposal of its own: the items are applied in any order, and each may fail by itself. With
+        Each item is a separate proposal: the items are applied in any order, and each may fail by itself. With
         `return_exceptions` the list holds the exceptions of failed items. Otherwise the exception of the first failed
         item is raised when all have ended; the others may have been applied. An error of the whole call (an item that
         is too long or not bytes, no room in time, a closed node) is raised at once, with nothing proposed.
@@ -626,7 +627,10 @@ class ReplicaCalls(Calls[R]):
     _is_group: ClassVar = False
 
     def _away(self) -> Container[int]:
-        """Return the nodes that need not announce which commands they know before one is sent: see `Caller._voters`."""
+        """Return the unreachable nodes, for which commands of replicated objects need not wait: see `Caller._voters`.
+
+        Only groups have such nodes.
+        """
         return ()
 
     async def snapshot(self, *, timeout: float | None = None) -> int:
@@ -667,8 +671,8 @@ class ReplicaCalls(Calls[R]):
 
         Raises:
         - `ConfigError`: `to` cannot be a node's id.
-        - `TransferError`: this node does not lead, `to` is no voter or not connected, there is no other voter, or the
-          target did not take over within an election timeout. The message names the reason and the leader. The node
+        - `TransferError`: this node does not lead, `to` is not a voter or not connected, there is no other voter, or
+          the target did not take over within an election timeout. The message names the reason and the leader. The node
           continues.
         - `TransferTimeoutError` (also a TimeoutError): the deadline passed; the target may still take over.
         - `NodeClosedError`, `FatalError`.

@@ -219,9 +219,9 @@ class ChangesMembers(abc.ABC):
     async def promote(self, id: int, *, timeout: Timeout = DEFAULT_TIMEOUT, force: bool = False) -> MembershipChange:
         """Give a learner a vote. This waits until the learner has caught up, or the deadline has passed.
 
-        A learner has caught up once it needs less than an election timeout to receive all entries that the log had when
-        that period began. If it does not run, cannot be reached or is too slow, it stays a learner, and the
-        `MembershipTimeoutError` says so. See `ChangesMembers` for the rest.
+        The learner catches up in rounds. In each, it must receive all entries that the log had when the round began. It
+        has caught up once a round takes less than an election timeout. If it does not run, cannot be reached or is too
+        slow, it stays a learner, and the `MembershipTimeoutError` says so. See `ChangesMembers` for the rest.
         """
         return await self.change_members([Promote(id)], timeout=timeout, force=force)
 
@@ -268,7 +268,8 @@ class ChangesMembers(abc.ABC):
         wanted = list(changes)
         index, ids = await core.change_members([encode(change) for change in wanted], seconds, force)
         gone = {change.id for change in wanted if isinstance(change, Remove)}
-        # Left out here, because a removed node may learn of its removal from the others before it applies the change.
+        # Removed members are left out explicitly: if this node was removed, it may have learnt that from the others
+        # without applying the change.
         members = {number: member for number, member in self.members().items() if number not in gone}
         return MembershipChange(index=index, ids=tuple(ids), members=members)
 
@@ -285,7 +286,7 @@ class ChangesMembers(abc.ABC):
         """Replace the node `old`, which may be down or this node, by a new one.
 
         The new node is added as a learner. When it has caught up, it gets a vote and the old one is removed, in one
-        joint change; in two changes if the old node is the only voter. Start it as for `add_learner`.
+        joint change; in two changes if the old node is the only voter. Start the new node as for `add_learner`.
 
         After a lost answer, an error or a crash half-way, repeat the call on any node: it continues where it stopped.
         If the call fails after it has added the new node, the error says so. See `ChangesMembers` for the rest.

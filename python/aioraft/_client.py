@@ -80,9 +80,9 @@ class Client(Calls[Any]):
     The client gets the results of `apply` and `query` as builtin types, such as lists instead of tuples. They are
     encoded by msgspec: install the extra `client`, on the nodes as well.
 
-    A result can be 127 MiB long: a longer one raises ValueError, which is the cause of an `ApplyError` if `apply` has
-    returned it. The arguments of a query can be 4 MiB longer than the node's `Config.max_entry_bytes`: longer ones
-    raise `ProposalTooLargeError`.
+    A result can be 127 MiB long. For a longer one, a query raises ValueError, and a proposal raises an `ApplyError`
+    whose cause is that ValueError. The arguments of a query can be 4 MiB longer than the node's
+    `Config.max_entry_bytes`: longer ones raise `ProposalTooLargeError`.
     """
 
     def __init__(
@@ -157,7 +157,7 @@ class Client(Calls[Any]):
                 from ._groups import close_all
 
                 own += await close_all([group for groups in self._groups for group in groups._connections.all_open()])
-        except BaseException:  # it closes although this call is cancelled
+        except BaseException:  # the client closes even if this call is cancelled
             self._close_core(self._config.close_timeout)
             raise
         closed = await self._begin_to_close(time.monotonic() - began)

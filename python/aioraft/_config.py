@@ -92,8 +92,9 @@ class Config:
     """How many bytes of the log's newest entries are kept in memory. The node's own log has this limit, and all its
     groups share a second one of the same size."""
     snapshot_entries: int | None = 100_000
-    """A node takes a snapshot when it has applied this many entries since the last one. Together they must be at least
-    as large as the last snapshot, so that a large state is not written too often. None: their number is ignored."""
+    """A node takes a snapshot when it has applied this many entries since the last one, and these entries are together
+    at least as large as the last snapshot. The second condition keeps a large state from being written too often. None:
+    the number of entries is ignored."""
     snapshot_bytes: int | None = 256 * _MIB
     """A node takes a snapshot when the entries applied since the last one have this many bytes. None: their size does
     not matter."""
@@ -501,7 +502,7 @@ def warn_if_milliseconds(what: str, seconds: float, *, most: float | None = None
     if most is None:
         is_strange = _STEP <= seconds <= _MOST and seconds % _STEP == 0 and seconds % _HOUR_S != 0
     else:
-        is_strange = seconds > most and (seconds % _DAY_S != 0 or seconds >= 1000 * _DAY_S)  # whole days are meant
+        is_strange = seconds > most and (seconds % _DAY_S != 0 or seconds >= 1000 * _DAY_S)  # whole days are intended
     if is_strange:
         means = f"{what} = {seconds:.9g} means {seconds:.9g} seconds"
         warnings.warn(f"{means}: write {seconds / 1000:.9g} if milliseconds were meant", stacklevel=caller_stacklevel())

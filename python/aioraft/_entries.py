@@ -56,7 +56,8 @@ _SLICE_BYTES = 1024 * 1024
 def key_block(key: str, lifetime: float) -> bytes:
     """Return the bytes that precede a command in its entry: a digest of `key`, and how long the cluster remembers it.
 
-    Raises TypeError. If two keys had the same digest, the second command would be lost; 128 bits exclude that.
+    Raises TypeError. If two keys had the same digest, the second command would be lost. With 128 bits, that is
+    practically impossible.
     """
     if not isinstance(key, str):
         raise TypeError(f"key = {shown(key)}: it must be a string, such as an order's number; nothing was proposed")
@@ -170,7 +171,10 @@ class Commits(AsyncIterator["Entry"]):
 
     @property
     def position(self) -> int:
-        """The index of the last entry returned: `commits(after=position)` continues after it."""
+        """The index up to which all entries were returned: `commits(after=position)` continues from there.
+
+        It can be higher than the index of the last entry returned, because the log also has entries without a command.
+        """
         return self._position
 
     def __aiter__(self) -> Commits:

@@ -1,4 +1,4 @@
-"""Every exception of aioraft, and what it means for the call that raised it.
+"""Every public exception of aioraft, and what it means for the call that raised it.
 
 RaftError                          `.outcome` says what became of the proposal, or is None if there was none
  ├── ConfigError                   an argument or a `Config` field is wrong                       (also ValueError)
@@ -284,7 +284,7 @@ class MembershipTimeoutError(MembershipError, TimeoutError):
 
 
 class RemoteError(RaftError):
-    """Raised in a client for an exception that `apply` or `query` raised on a node. The message is that one's `repr`.
+    """Raised in a client for an exception that `apply` or `query` raised on a node. The message is its `repr`.
 
     This is for an application's own exceptions, whose classes the client may not have. Builtin ones, such as
     ValueError, and those of aioraft reach the client as they are. After an error in `apply`, this is the `__cause__` of

@@ -464,7 +464,7 @@ async def within(seconds: float | None, what: str) -> AsyncGenerator[None]:
 T = TypeVar("T", bound=Replicated)
 
 _SWEPT_MIN: Final = 16
-"""The least number of connections at which `Connections._sweep` looks for ended ones."""
+"""`Connections._sweep` looks for ended connections only if there are at least this many."""
 
 
 class RemoteGroup(Group[S]):

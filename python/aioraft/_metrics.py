@@ -201,7 +201,7 @@ class Metrics:
     reads: ReadMetrics = ReadMetrics()
     """What was read here."""
     fsync: Histogram = Histogram()
-    """Fsyncs of the log. Every write takes at least as long as one."""
+    """How long fsyncs of the log took. Every proposal takes at least as long as one fsync."""
     drain: Histogram = Histogram()
     """How long aioraft blocked the event loop each time, `apply` included."""
     queues: QueueMetrics = QueueMetrics()
@@ -221,7 +221,7 @@ class Metrics:
     groups: tuple[GroupMetrics, ...] = ()
     """Groups beside the node's own log, by their kind."""
     disk_bytes: int | None = None
-    """The size of the volume of the data directory; None without one."""
+    """The size of the volume of the data directory; None without a data directory."""
     disk_free_bytes: int | None = None
     """Free bytes on that volume."""
     limits: dict[str, int] = dataclasses.field(default_factory=dict[str, int])

@@ -90,7 +90,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         left = await node.propose(b'["bolt", 5]')
     ```
 
-    A `Node` can be started only once. Consensus runs on a thread of its own and does not wait for the event loop.
+    A `Node` can be started only once. Consensus runs on a separate thread and does not wait for the event loop.
 
     More methods are described in the base classes: `Calls` has those that a `Client` has too, `ReplicaCalls` those that
     need a copy of the log, `ChangesMembers` those that change the members of the cluster, and `Coordinates` has locks,
@@ -229,10 +229,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
     # Start and end
 
     async def start(self) -> None:
-        """Open the log, replay it, and listen. Returns when it listens; await `ready` for a leader.
+        """Open the log, replay it, and listen. Returns when the node listens; `ready` waits for a leader.
 
-        With a `name`, it asks the seeds until the node is a member of the cluster, and returns when the node knows the
-        leader. Limit that with `asyncio.timeout`.
+        A node with a `name` asks the seeds until it is a member of the cluster, and `start` returns only when the node
+        knows the leader. Limit that with `asyncio.timeout`.
 
         Raises `ConfigError` if the address is not available, or needs TLS; if a file of `TLS` is wrong; or if the data
         directory is in use, or belongs to another node or to a cluster with other members. Raises `FatalError` if the
@@ -325,7 +325,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             batch=has_batch(self._state_machine),
             snapshots=has_snapshot(self._state_machine),
             durable_applied=ask_durable(self._state_machine),
-            objects=True,  # always, because entries of this kind also contain other nodes' digests of the state
+            objects=True,  # always: only then does the core pass on notes, which carry other nodes' state digests
             faults=self._faults,
             client_socket=self._client_socket,
             metadata=self._metadata,
@@ -372,7 +372,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         own, began = self._leave_own_locks(), time.monotonic()
         try:
             own += await self._groups.close_remote()
-        except BaseException:  # it closes although this call is cancelled
+        except BaseException:  # the node closes even if this call is cancelled
             self._close_core(self._config.close_timeout)
             raise
         closed = await self._begin_to_close(time.monotonic() - began)
@@ -386,7 +386,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
     # Groups
 
     def groups(self, kind: str, make: Callable[[], S], *, replicas: int | None = None) -> Groups[S]:
-        """Return the groups of this kind: logs of their own, each with its own leader, state and locks.
+        """Return the groups of this kind: separate logs, each with its own leader, state and locks.
 
         ```python
         rooms = node.groups("rooms", Room)  # on every node
@@ -425,7 +425,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
     async def _leave_locks(self) -> float:
         holding = [group for group in self._groups if group._held is not None]
         if not holding:
-            return await super()._leave_locks()  # without a turn of the event loop, in which calls would be accepted
+            return await super()._leave_locks()  # `gather` would yield to the loop, which could run new calls
         return min(await asyncio.gather(super()._leave_locks(), *(group._leave_locks() for group in holding)))
 
     def _unfinished(self) -> set[asyncio.Task[None]]:

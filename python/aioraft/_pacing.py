@@ -82,8 +82,8 @@ class Body:
             return
         if self._task.done():
             _log.error(
-                "the body under %s works on, because another task has entered it, such as one of asyncio.gather or "
-                "wait_for: enter it in the task that works",
+                "the body under %s keeps running, because another task has entered it, such as one of asyncio.gather "
+                "or wait_for: enter it in the task that does the work",
                 self._what,
             )
             return
@@ -140,7 +140,8 @@ _PAUSE_S: Final = 0.001
 
 # A task whose calls fail more often than this within one turn of the event loop is taken to retry for ever.
 _REFUSALS_PER_TURN: Final = 10
-# Calls that return an iterator cannot pause. After this many failures the iterator raises instead of the call.
+# Calls that are not coroutines cannot pause. After this many failures within one turn, such a call returns an iterator
+# or a coroutine that pauses and then raises.
 _REFUSED_ITERATORS_PER_TURN: Final = 100
 
 
@@ -183,7 +184,7 @@ def paced_call(call: A) -> A:
 
 
 def paces_itself(call: F) -> F:
-    """Mark a method that pauses by itself: `paced_calls` leaves it out, which saves a coroutine at each call."""
+    """Mark a method that pauses by itself: `paced_calls` does not wrap it, which saves a coroutine at each call."""
     call.__dict__["is_paced"] = True
     return call
 
@@ -248,7 +249,7 @@ class _Refused(AsyncIterator[Any]):
         return await _later(self._error)
 
 
-# The least number of jobs in each turn of the event loop.
+# The minimum number of jobs in each turn of the event loop.
 _JOBS_LEAST: Final = 32
 # How long the jobs of one turn may take, together with the tasks that they wake, which run in the next turn.
 _TURN_S: Final = 0.002

@@ -77,7 +77,7 @@ class _Pump:
         self._capture = capture
         self._chunks = chunks
         self._loop = loop
-        self._context = contextvars.copy_context()  # always the same one, as for a generator in a task
+        self._context = contextvars.copy_context()  # all slices run in this context, as if one task read the chunks
 
     def start(self) -> None:
         """Read the first chunk at once: a generator captures the state before its first `yield`."""

@@ -117,13 +117,13 @@ class StateMachine(abc.ABC, Generic[R]):
         - bytes: the whole state. This is the simplest, for a state that is serialised within milliseconds.
         - an iterable of chunks of bytes, such as a generator: the node reads it on the event loop, for a millisecond at
           a time, as fast as the disk writes. So a state of any size takes little additional memory.
-        - a callable: the node calls it in a thread of its own. It returns bytes or an iterable, which is read in that
+        - a callable: the node calls it in a separate thread. It returns bytes or an iterable, which is read in that
           thread. Use this for a state that takes long to serialise, with code that releases the GIL or is written in
           Python.
 
         Later calls of `apply` must not change what this method has returned: return a copy, or a structure that `apply`
-        replaces and never modifies. A generator may make the copy before its first `yield`, because that part runs at
-        once. A callable may not, because `apply` runs at the same time.
+        replaces and never modifies. A generator can make the copy before its first `yield`, because that part runs at
+        once. A callable must not make the copy itself, because `apply` runs at the same time.
 
         If it raises, only this snapshot fails: the node logs the error, `Node.snapshot` raises `SnapshotError`, and the
         log grows until a snapshot succeeds. Without this method the log is never compacted.
@@ -465,7 +465,8 @@ class ObjectsMissing(BaseException):
 class ComparedMachine:
     """Stands between the core and a state machine, and compares the state with that of the other nodes.
 
-    The state machine sees only the entries of `Node.propose`. A comparison follows one of them every 20 seconds.
+    The state machine sees only the entries of `Node.propose`. The state is compared after the first of them in each
+    period of 20 seconds.
     """
 
     def __init__(self, machine: StateMachine[Any]) -> None:

@@ -140,8 +140,8 @@ class Status:
     """How far this machine's clock is ahead of the cluster's time, which is the median of the connected nodes' clocks;
     negative if it is behind. `cron` uses the cluster's time."""
     out_of_reach: str | None = None
-    """Why the others cannot connect to this node, in one sentence. None if one has connected, or if the reason is
-    unknown."""
+    """Why the others cannot connect to this node, in one sentence. None if a peer has connected, or if the reason
+    is unknown."""
     difference: str | None = None
     """Which part of the state differs on another node, in one sentence; None if no difference is known."""
     certificates_expire: int | None = None
@@ -185,7 +185,7 @@ def troubles_of(status: Status) -> str:
 
 
 NO_LEADER: Final = "there was no leader: is a majority of the members running, and can they reach each other?"
-"""Ends the messages of calls that time out where the status is not at hand."""
+"""The end of the error message of a call that times out without a leader, in code that has no `Status`."""
 
 
 def why_no_leader(status: Status) -> str:
@@ -226,8 +226,8 @@ class GroupInfo:
     leader: int | None
     """The id of the node that leads the group; None also if there is no leader."""
     log_bytes: int | None
-    """About how many bytes the commands in the group's log have, without those that the node has not read since its
-    start."""
+    """About how many bytes the commands in the group's log have, not counting those that the node had applied before
+    its start."""
     snapshot_bytes: int | None
     """Bytes of its snapshot on that node's disk."""
     commands_per_s: float | None

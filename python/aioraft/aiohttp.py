@@ -123,7 +123,7 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
     | `/locks` | who holds which lock; `?search=` finds them by a part of their name, kind or note |
     | `/groups` | the groups that this node knows; takes `?kind=`, `?search=` and `?order=` |
     | `/metrics` | for Prometheus; needs the extra `aioraft[prometheus]` |
-    | `/leader`, `/members`, `/snapshot` | POST, with `token` as bearer token; without one they are off |
+    | `/leader`, `/members`, `/snapshot` | POST, with `token` as bearer token; disabled if `token` is None |
 
     The dashboard also reads the events of the other members. It finds them by their metadata: at the same path below
     the URL `http`, as in `Node(metadata={"http": ...})`, or at the URL `admin` if there is one. In a browser, only
@@ -442,8 +442,9 @@ class _Forwarder:
 
 @contextlib.asynccontextmanager
 async def _until_gone(is_there: Callable[[], bool]) -> AsyncGenerator[Callable[[], None]]:
-    """Raise TimeoutError in the body once the leader is gone and silent. Yields a function to call when data has
-    arrived.
+    """Raise TimeoutError in the body once `is_there` returns false and no data has arrived for `_SILENCE_S`.
+
+    Yields a function to call when data has arrived.
     """
     loop = asyncio.get_running_loop()
     answered_at = loop.time()

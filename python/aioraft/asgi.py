@@ -107,7 +107,7 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
         )
         answer = await answers.answer(asked)
         if not isinstance(answer.body, bytes):
-            handle_signals_first(node)  # or the server would wait for this stream at SIGTERM
+            handle_signals_first(node)  # otherwise the server would wait for this stream at SIGTERM
         await _say(answer, receive, send)
 
     return app

@@ -37,9 +37,9 @@ _BAR_WIDTH = 40
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--nodes", type=count, default=3, metavar="N", help="processes that replicate (default 3)")
     parser.add_argument("--in-flight", type=count, default=256, metavar="N", help="proposals at once (default 256)")
-    parser.add_argument("--value-bytes", type=count, default=64, metavar="N", help="of each proposal (default 64)")
+    parser.add_argument("--value-bytes", type=count, default=64, metavar="N", help="bytes per proposal (default 64)")
     parser.add_argument("--seconds", type=seconds, default=10.0, metavar="S", help="how long to measure (default 10)")
-    parser.add_argument("--dir", default=".", metavar="DIR", help="on the disk to measure (default: where you are)")
+    parser.add_argument("--dir", default=".", metavar="DIR", help="a folder on the disk to measure (default: .)")
     parser.add_argument("--config", metavar="MODULE:NAME", help="a Config of yours, such as app.settings:CONFIG")
     parser.add_argument("--json", action="store_true", help="print JSON, for scripts")
 
@@ -54,9 +54,9 @@ _BENCH = Subcommand(
     name="bench",
     summary="measure a cluster with your configuration on your disk",
     description="""\
-Starts a cluster of its own, a process a node on this machine, in a new folder within --dir that is removed afterwards.
-The leader's process proposes, with so many proposals in flight, and each is answered when it is fsynced by a majority
-and applied. For comparison it measures before that how long the disk takes for an append and an fdatasync.
+Starts a temporary cluster on this machine, one process for each node, in a new folder within --dir that is removed
+afterwards. The leader's process keeps --in-flight proposals pending. Each is answered when a majority has fsynced it
+and it is applied. For comparison, the command first measures how long the disk takes for an append and an fdatasync.
 
 No other node and no data directory is touched. Progress is on standard error.
 """,

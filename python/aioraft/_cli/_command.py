@@ -122,7 +122,7 @@ class Subcommand:
 def count(text: str) -> int:
     if text.isascii() and text.isdigit() and int(text) > 0:
         return int(text)
-    raise argparse.ArgumentTypeError(f"{text!r} is no whole number from 1 on")
+    raise argparse.ArgumentTypeError(f"{text!r} is not a whole number of 1 or more")
 
 
 def seconds(text: str, most: float = _SECONDS_MAX) -> float:
@@ -301,7 +301,7 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
         action=_Extend,
         required=nodes is None,
         default=nodes,
-        help="where a node listens; several, with commas between or each behind a --node, are tried in turn (default: "
+        help="where a node listens; separate several by commas or repeat --node: they are tried in turn (default: "
         "AIORAFT_NODE of the environment)",
     )
     parser.add_argument(
@@ -473,7 +473,7 @@ def checked(check: Callable[[], T]) -> T:
 
 def client_addresses(text: str) -> list[str]:
     """Parse the addresses of nodes, with commas between them."""
-    from aioraft._client import _check_addresses  # only clients need it, and all that it loads
+    from aioraft._client import _check_addresses  # only clients need this module and its imports
 
     return checked(lambda: _check_addresses([part.strip() for part in text.split(",")]))
 

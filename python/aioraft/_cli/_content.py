@@ -94,10 +94,10 @@ def _with_keys(
 
 
 def _get_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("key", metavar="KEY", nargs="?", help="whose value is printed; without one all keys are")
+    parser.add_argument("key", metavar="KEY", nargs="?", help="the key to read; without it, all keys are listed")
     parser.add_argument("--prefix", metavar="TEXT", default="", help="print only keys that begin with this")
     parser.add_argument(
-        "--stale", action="store_true", help="as the node that is asked has it, also without a majority"
+        "--stale", action="store_true", help="read the local copy of one node; works without a majority"
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     _key_arguments(parser)
@@ -173,7 +173,7 @@ async def _delete(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
 
 def _watch_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys that begin with this")
-    parser.add_argument("--json", action="store_true", help="print a JSON object a line, for each change")
+    parser.add_argument("--json", action="store_true", help="print one line of JSON for each change")
     _key_arguments(parser)
 
 
@@ -274,7 +274,7 @@ def _signals_as_exceptions() -> Generator[None, None, None]:
     """Let Ctrl-C and SIGTERM end the command by an exception, after which temporary files are removed."""
 
     def end(number: int, _: object) -> None:
-        raise SystemExit(128 + number)  # as a shell shows the end by this signal
+        raise SystemExit(128 + number)  # the status that a shell reports for a process that this signal has killed
 
     handlers = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: end}
     if threading.current_thread() is not threading.main_thread():
@@ -459,7 +459,7 @@ class _Line:
             self.given = {key: from_json(value) for key, value in record.items()}
             self.key = hashable(self.given.get("key"))
             self.is_alone = self.kind == "Queue" or "ttl" in self.given or not _has_hash(self.key)
-            """Whether this line needs a command of its own, because it cannot be batched with others."""
+            """Whether this line needs a separate command, because it cannot be batched with others."""
             self.characters = len(json.dumps(record))
         except (ValueError, TypeError) as error:
             raise LineError(number, error) from error
@@ -543,7 +543,7 @@ async def _put_lines(arguments: argparse.Namespace, lines: list[_Line], found: d
                 # A second import of the same file would add all items once more.
                 if kind in ("List", "Queue") and (size := await targets[name].size()):
                     raise ValueError(
-                        f"{name!r} has {size} items already, and these would come behind them: empty it first"
+                        f"{name!r} has {size} items already, and these would be appended to them: empty it first"
                     )
             for together in _together(lines):
                 last = together[-1].number
@@ -703,7 +703,7 @@ def _record(number: int, line: str) -> Record:
 
 
 def _refuse(constant: str) -> Any:
-    raise ValueError(f'{constant} is none of its values: write {{"$float": "{float(constant)!r}"}}')
+    raise ValueError(f'{constant} is not a JSON value: write {{"$float": "{float(constant)!r}"}}')
 
 
 def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -62,13 +62,13 @@ _INSPECT = Subcommand(
     summary="show what a data directory holds; changes nothing",
     description="""\
 Shows what a data directory holds: whose it is, hard state, log, members, sessions, snapshots, tail guard, and what is
-damaged. Every byte of the log and of whole snapshots is read and checked, as by a node that starts there. An end of the
-log that was not acknowledged, as a crash leaves it, is no damage.
+damaged. Every byte of the log and of whole snapshots is read and checked, as by a node that starts there. A torn,
+unacknowledged end of the log, as after a crash, does not count as damage.
 
-A directory does not show what was committed but not noted there yet, or whether the other nodes still accept it.
+More may be committed than the directory records. It also does not show whether the other nodes still accept this node.
 
-Changes nothing there and holds no lock, so that a node may run, or be started, meanwhile. Of the directory of a running
-node it shows some moment of the recent past, or gives up when files change too fast to be read.
+Changes nothing there and holds no lock, so that a node may run, or be started, meanwhile. For a running node,
+it shows some moment of the recent past, or gives up when files change too fast to be read.
 
 The hard state, log, members, sessions and snapshots are the cluster's own, or with --group those of a group. If there
 are many groups, they are only counted, by kind: --json lists all.
@@ -394,7 +394,7 @@ class Snapshot(TypedDict):
     bytes: int
     """The present size of the file."""
     named: bool
-    """Whether the log names it: then this snapshot is in use. The next start removes most others."""
+    """Whether the log refers to it: then this snapshot is in use. The next start removes most others."""
     problem: str | None
     """What is wrong with it; None if it is whole and every checksum is right."""
 
@@ -463,7 +463,7 @@ class Restored(TypedDict):
     former: list[int]
     """The members' ids at the time of the backup."""
     groups: int
-    """How many groups go on with their state."""
+    """How many groups were restored with their state."""
     groups_without_copy: list[tuple[str, str]]
     """Kind and name of the groups that the backup lacks. The new cluster does not have them."""
 
@@ -490,7 +490,7 @@ class Recovery(TypedDict):
 
 
 def _recover_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("data_dir", metavar="DATA_DIR", help="of the node that continues; no process may use it")
+    parser.add_argument("data_dir", metavar="DATA_DIR", help="of the node that continues; it must not be in use")
     parser.add_argument("--copy", metavar="DIR", help="where to keep the copy (default: beside DATA_DIR)")
     parser.add_argument("--yes", action="store_true", help="do it without asking")
     parser.add_argument("--json", action="store_true", help="print one JSON object; needs --yes")
@@ -526,7 +526,7 @@ def _reason(data_dir: str, error: RaftError) -> str:
     except RaftError as nearer:
         return str(nearer)
     if report["locked"]:
-        return f"a node runs in {data_dir}: stop it, see that nothing starts it again, and recover then"
+        return f"a node runs in {data_dir}: stop it, make sure that nothing restarts it, then recover"
     return str(error)
 
 
@@ -534,7 +534,7 @@ def _warning(foreseen: Recovery) -> str:
     lost = ", ".join(map(str, foreseen["lost"]))
     new = "nothing: all of it was known to be committed"
     if foreseen["commit"] < foreseen["last_index"]:
-        new = f"entries behind {foreseen['commit']}, which may have no acknowledgement, count as committed now"
+        new = f"entries after {foreseen['commit']}, which may never have been acknowledged, count as committed now"
     return f"""\
 Node {foreseen["id"]} becomes the only member of cluster {foreseen["cluster"]!r}; the nodes {lost} are out for good.
 
@@ -546,7 +546,7 @@ Node {foreseen["id"]} becomes the only member of cluster {foreseen["cluster"]!r}
               new member
 
 Of several directories that are left, take the one with the highest term, and among those the highest index
-(`aioraft inspect`). A copy of the directory as it is now is kept beside it.
+(`aioraft inspect`). A copy of the directory as it is now is kept beside it, or where --copy says.
 """
 
 
@@ -594,13 +594,13 @@ start the node, and then new members: `aioraft add`, `aioraft promote`
 
 
 def _add_backup_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("file", metavar="FILE", help="where the backup is to be; an earlier one there is replaced")
+    parser.add_argument("file", metavar="FILE", help="where to write the backup; an earlier one is replaced")
     add_node_arguments(parser, timeout=60)
     parser.add_argument(
         "--stale",
         action="store_true",
-        help="back up what the nodes have, without asking leaders for what they may lack, and leave out groups that no "
-        "node can save: where no majority runs",
+        help="for a cluster without a majority: back up what the nodes have, without asking the leaders for newer "
+        "entries, and leave out groups that no node can save",
     )
 
 
@@ -671,7 +671,7 @@ def _report_restored(done: Restored) -> str:
     state = f"the state after entry {done['index']}{_counted(done['groups'])}"
     return f"""\
 node {done["id"]} is the only member of a new cluster {done["cluster"]!r}, with {state}{lost}
-the log goes on behind entry {done["begin"]}
+the log continues after entry {done["begin"]}
 start the node, and then new members: `aioraft add`, `aioraft promote`
 """
 
@@ -706,10 +706,10 @@ file appears whole and durable, or not at all. Ask a follower: the leader has mo
         name="restore",
         summary="begin a new cluster with the state of a backup",
         description="""\
-Makes an empty directory that of the first node of a new cluster, with the state that a backup holds, and its groups.
-Nodes of the former cluster cannot take part in it, and clients of it begin anew.
+Creates the data directory of the first node of a new cluster, with the state and the groups of a backup. Nodes of the
+former cluster cannot take part in the new one, and its clients get new sessions.
 
-What was committed after the backup is lost. While the disk of any node is left, `aioraft recover` may lose less.
+What was committed after the backup is lost. If the disk of any node has survived, `aioraft recover` may lose less.
 """,
         add_arguments=_add_restore_arguments,
         run=_restore,

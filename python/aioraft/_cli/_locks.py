@@ -57,16 +57,16 @@ if TYPE_CHECKING:
 __all__ = ["COMMANDS"]
 
 _NOTE_MAX = 200
-"""The most characters in the default note, which contains the path of a program."""
+"""The maximum number of characters in the default note, which contains the path of a program."""
 
 _GRACE_OF_TTL = 0.08
-"""How long a command may take to end when its lock is lost, as a share of the time to live. After that, another machine
-may have the lock."""
+"""How long a command may take to end when its lock is lost, as a share of the time to live. Then it is killed: the
+lease ends only a tenth of the time to live before another machine can get the lock."""
 
 
 def _holding_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("name", metavar="NAME", type=_name, help="the name of the lock, or of the election")
-    parser.add_argument("argv", metavar="COMMAND", nargs="+", help="what to run, behind --, with its arguments")
+    parser.add_argument("argv", metavar="COMMAND", nargs="+", help="what to run, after --, with its arguments")
     add_cluster_arguments(parser, role="client", addresses=client_addresses)
     parser.add_argument(
         "--timeout",
@@ -179,7 +179,7 @@ async def _work(kind: str, arguments: argparse.Namespace, config: Config, under:
 
 
 _ENDING = """
-The exit status is that of the command, or 128 and the number of the signal that has ended it. If the lock is lost, the
+The exit status is that of the command, or 128 plus the number of the signal that has ended it. If the lock is lost, the
 command gets SIGTERM, then SIGKILL. Signals to `aioraft lock` are passed on to it. AIORAFT_TOKEN in its environment is
 the fencing token, which grows from one holder to the next: let the system that it writes to refuse smaller ones.
 """
@@ -214,7 +214,7 @@ class Under:
             os.close(self._writing)
             _become(command, reading, has_group=self._has_group)
         os.close(reading)
-        if self._has_group:  # both processes do it, since either may be first
+        if self._has_group:  # parent and child both create the group, since either may run first
             with contextlib.suppress(PermissionError):
                 os.setpgid(self._pid, self._pid)
         self._guard = OrphanGuard(self._pid, not_kept=self._writing) if needs_guard else None
@@ -592,7 +592,7 @@ _CLIENTS = Subcommand(
     name="clients",
     summary="show the clients of a cluster, and what they hold",
     description="""\
-Shows the clients of the cluster: where each comes from, for how long it is connected, how long ago it sent its last
+Shows the clients of the cluster: where each comes from, how long it has been connected, how long ago it sent its last
 command or query, and the locks, elections and timers that it holds, with their note.
 
 Each node knows this of its own clients, so all nodes are asked. "-" means not known: the client's node does not answer,

@@ -66,9 +66,9 @@ def _look(client: _core.AdminClient, timeout: float) -> StatusAnswer:
 
 _STATUS = Subcommand(
     name="status",
-    summary="show how a running node is",
+    summary="show the status of a running node",
     description="""\
-Shows how a running node is: who leads, how far its log is committed and applied, its snapshot, its disk, and its
+Shows the status of a running node: who leads, how far its log is committed and applied, its snapshot, its disk, and its
 connections to the others. Of several nodes it asks the first that can be reached.
 
 Ends with status 1 if the node knows of no leader.
@@ -291,7 +291,7 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
         type=_pair,
         action="append",
         default=[],
-        help="something that all nodes know of it; several, each behind a --metadata",
+        help="a fact about the node, which all nodes can read; repeat the option for several",
     )
     add_node_arguments(parser, timeout=30)
 
@@ -341,9 +341,9 @@ def _earlier(arguments: argparse.Namespace) -> Member | None:
 
 
 def _ids_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("ids", metavar="ID", nargs="+", type=member, help="or names of nodes; several are done at once")
+    parser.add_argument("ids", metavar="ID", nargs="+", type=member, help="ids or names of nodes, changed together")
     parser.add_argument(
-        "--force", action="store_true", help="do it though no majority of the voters would be left within reach"
+        "--force", action="store_true", help="do it even if no majority of the voters would remain reachable"
     )
     add_node_arguments(parser, timeout=30)
 
@@ -388,7 +388,7 @@ def _pair(text: str) -> tuple[str, str]:
 
 
 def _transfer_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("to", metavar="ID", nargs="?", type=member, help="or name of the node that is to lead")
+    parser.add_argument("to", metavar="ID", nargs="?", type=member, help="id or name of the node that is to lead")
     add_group_argument(parser)
     add_node_arguments(parser, timeout=10)
 
@@ -441,7 +441,7 @@ def _copies_on(client: _core.AdminClient, timeout: float) -> list[tuple[str, str
 def _of_groups(
     client: _core.AdminClient, groups: list[tuple[str, str]], timeout: float
 ) -> Iterator[tuple[str, AdminError] | None]:
-    """Have the node take a snapshot of each group. Yield for each None, or its name and error if it failed."""
+    """Have the node take a snapshot of each group. Yield None for a success, else the group's name and the error."""
     from concurrent.futures import ThreadPoolExecutor  # most commands do not need it
 
     def take(group: tuple[str, str]) -> tuple[str, AdminError] | None:
@@ -558,8 +558,8 @@ _GROUPS = Subcommand(
     name="groups",
     summary="list the groups of a cluster, with their leaders, sizes and rates",
     description="""\
-Lists the groups of a cluster: their leaders, their members, what each takes in the log and in snapshots of the node
-that is asked, and how many commands a second that node has applied to it lately.
+Lists the groups of a cluster: their leaders, their members, the size of their logs and snapshots on the node that is
+asked, and how many commands a second that node has applied to each lately.
 
 A node knows this of the groups of which it has a copy. For other groups, the other nodes are asked as well. "-" stands
 for what is not known, such as the leader of a group that has none.
@@ -576,8 +576,8 @@ COMMANDS = (
         name="add",
         summary="let a new node join a running cluster",
         description="""\
-Lets a new node join a running cluster, without a vote: it is sent the log and follows it. It is started then, with its
-id, its address, and the members that are there already. Ids of removed nodes are never used again.
+Lets a new node join a running cluster, without a vote: it is sent the log and follows it. Start it afterwards, with its
+id, its address, and the existing members. Ids of removed nodes are never used again.
 """,
         add_arguments=_add_arguments,
         run=_add,
@@ -593,7 +593,7 @@ Gives learners a vote when they have caught up. Those that have not caught up in
     ),
     Subcommand(
         name="demote",
-        summary="take the vote of members",
+        summary="make voters learners",
         description="""\
 Makes voters learners: they follow the log and do not vote. A leader first transfers leadership.
 """,
@@ -628,7 +628,7 @@ The nodes spread the leaders of groups by themselves: with --group, another node
         summary="have a node take a snapshot",
         description="""\
 Has a node take a snapshot of its state machine and of its groups, and waits until they are on that node's disk; the log
-is compacted behind them. Every node takes its own: of several nodes, the first that can be asked does.
+is then compacted. Only one node takes a snapshot: of several nodes, the first that can be reached.
 """,
         add_arguments=_snapshot_arguments,
         run=_take_snapshot,

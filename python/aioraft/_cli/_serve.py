@@ -42,7 +42,7 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--id", metavar="ID", type=node_id, help="which of the file's members this node is")
     which.add_argument("--name", metavar="NAME", help="what this node is called, where nodes find their places by name")
-    parser.add_argument("--example", action="store_true", help="print a file that explains what can be said, and end")
+    parser.add_argument("--example", action="store_true", help="print an example file that explains all settings")
 
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
@@ -66,7 +66,7 @@ _SERVE = Subcommand(
     summary="run a node with keys, counters, queues and a dashboard",
     description="""\
 Runs a node that is ready to use: keys, counters, queues, lists and sets over HTTP, and for Python programs the same
-with locks, elections and timers (`aioraft.connect`). Without --config it is one of three on this machine, for a try:
+with locks, elections and timers (`aioraft.connect`). Without --config it is one of three on this machine, for trials:
 
   aioraft serve --id 1      and 2 and 3, in terminals of their own
   curl -X PUT --data blue http://127.0.0.1:8001/keys/colour
@@ -194,7 +194,7 @@ def read_settings(
     node = said["node"]
     node |= {key: value for key, value in (("id", id), ("name", name)) if value is not None}
     if "data_dir" not in node:
-        raise aioraft.ConfigError("[node] has no data_dir: name a directory of this node's own")
+        raise aioraft.ConfigError("[node] has no data_dir: name a directory for this node only")
     if "id" not in node and "name" not in node:
         raise aioraft.ConfigError("it does not say which node this is: add --id or --name, or one of them to [node]")
     known = {key: node.get(key) for key in ("id", "name")}

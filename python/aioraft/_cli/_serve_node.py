@@ -364,7 +364,7 @@ def seconds(request: web.Request, name: str) -> float | None:
 # Keys
 
 PAGE_MAX: Final = 10_000
-"""The most keys on one page."""
+"""The maximum number of keys on one page."""
 
 
 def key_routes(keys: Dict[str]) -> web.RouteTableDef:
@@ -566,7 +566,7 @@ def _is_too_large(arguments: dict[str, Any]) -> bool:
 
 
 def _encoded(result: Any) -> bytes:
-    """Encode a result, whose command is applied already. Values that JSON lacks are written as by `to_json`."""
+    """Encode the result of a command or query. If msgspec refuses it, use `to_json`: a command is applied already."""
     try:
         return msgspec.json.encode(result)
     except (TypeError, ValueError, OverflowError):

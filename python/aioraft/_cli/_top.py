@@ -44,9 +44,9 @@ _TOP = Subcommand(
     name="top",
     summary="watch a cluster in the terminal",
     description="""\
-Shows each node of a cluster, again every second: its role, the entries that it has committed and applied, how many it
-lacks, how long fsyncs take, and what is wrong. One node is enough to find the others; those that take no commands from
-here are shown as the others see them. q ends it.
+Shows each node of a cluster, refreshed every second: its role, the entries that it has committed and applied, how many
+it lacks, how long fsyncs take, and what is wrong. One node is enough to find the others; those that refuse commands
+from this machine are shown as the others see them. q ends it.
 
 Printed once, it ends with status 1 if there is no leader.
 """,

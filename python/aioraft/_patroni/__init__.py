@@ -31,7 +31,7 @@ def patroni_raft_controller() -> None:
 
 
 def _module(name: str) -> Any:
-    """Import a module of Patroni, and replace Patroni's own store for the section `raft:` by `raft`."""
+    """Import a module of Patroni, and replace Patroni's own store for the section `raft:` by this package's."""
     try:
         module = importlib.import_module(name)
     except ModuleNotFoundError as error:

@@ -209,8 +209,8 @@ class Companion:
 
     def _keep(self) -> None:
         while not self._ending.is_set():
-            # The node gets a session of its own: Ctrl-C in a terminal is for Patroni, which needs the node until it has
-            # ended.
+            # The node runs in a separate session, so that Ctrl-C in a terminal reaches only Patroni. Patroni still
+            # needs the node while it shuts down.
             try:
                 self._process = subprocess.Popen(  # noqa: S603
                     [sys.executable, "-m", f"{__package__}._node"],
@@ -218,8 +218,8 @@ class Companion:
                     stdin=subprocess.PIPE,
                     start_new_session=True,
                 )
-            except OSError as error:  # for example because there is no memory, which may pass
-                _log.warning("the process of the Raft node cannot start, which is tried again: %s", error)
+            except OSError as error:  # for example a lack of memory, which may be temporary
+                _log.warning("the process of the Raft node cannot start; trying again: %s", error)
                 self._ending.wait(_REST_S)
                 continue
             with contextlib.suppress(OSError, ValueError):  # the process has ended already, or `close` was faster

@@ -89,7 +89,8 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
         self._ttl = int(config.get("ttl") or 30)
         self._timeout_s = float(config.get("retry_timeout") or 10)
         self._held_until = math.inf
-        """The `steady` time at which PostgreSQL is demoted unless the leader's key is renewed; infinite without it."""
+        """The `steady` time at which PostgreSQL is demoted unless the leader's key is renewed; infinite while this
+        member does not hold the key."""
         try:
             self.settings = Settings.read(config)
             self._client = sync.connect(
@@ -154,7 +155,7 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
         return is_held
 
     def _left_s(self) -> float:
-        """Return for how long Patroni may still wait for the store. Raises `StoreError` if it may not."""
+        """Return for how long Patroni can still wait for the store. Raises `StoreError` if no time is left."""
         left_s = self._held_until - steady()
         if left_s <= 0:
             raise StoreError("the leader's key was not renewed in time")

@@ -248,7 +248,7 @@ def _change(wanted: Any) -> Change:
             return Remove(id)
         case _:
             raise ConfigError(
-                f'{shown(wanted)} is no change: {{"add": id, "address": "host:port"}}, {{"promote": id}}, '
+                f'{shown(wanted)} is not a change: {{"add": id, "address": "host:port"}}, {{"promote": id}}, '
                 '{"demote": id}, {"remove": id} and {"update": id, "address": "host:port"} are; '
                 '"add" and "update" take "metadata" too'
             )
@@ -285,7 +285,7 @@ def _encoded(text: str) -> bytes:
 # Locks, groups and metrics
 
 _SEARCHED_MAX: Final = 10_000
-"""The most locks that one search reads. That many block the event loop for some milliseconds."""
+"""The maximum number of locks that one search reads. Reading that many blocks the event loop for some milliseconds."""
 _SHOWN: Final = 100
 
 
@@ -412,7 +412,7 @@ _DEFAULT_PORTS: Final = {"http": ":80", "https": ":443"}
 
 
 def origin(url: str) -> str | None:
-    """Return the origin of an HTTP URL (scheme, host and port) as browsers write it, or None if it is no such URL."""
+    """Return the origin of an HTTP URL (scheme, host and port) as browsers write it, or None for other text."""
     try:
         parts = urllib.parse.urlsplit(url.lower())
         host = parts.netloc.rpartition("@")[2].removesuffix(_DEFAULT_PORTS.get(parts.scheme, " "))
@@ -455,7 +455,7 @@ def sendable(what: str, token: str) -> str:
     """
     if token.strip() != token:
         warnings.warn(
-            f"{what} begins or ends with white space, which no client can send: it counts without",
+            f"{what} begins or ends with white space, which no client can send: that space is ignored",
             stacklevel=caller_stacklevel(),
         )
     return token.strip()
@@ -483,7 +483,8 @@ class Recorder:
         self.is_guarded = False
         """Whether the module `_leaving` handles the signals that end the process, and then ends the event streams."""
         self.is_served: Callable[[], bool] = lambda: True
-        """Whether the web server still accepts connections. Otherwise it waits for the streams of events to end."""
+        """Whether the web server still accepts connections. If not, the server is waiting for the streams of events
+        to end, so `_look` ends them."""
         self._is_over = False
         self._following: asyncio.Task[None] | None = None
         # Both kinds of records are timed by `_STEADY`, so that they stay in order if the machine's time is set.
@@ -606,7 +607,7 @@ def _event(data: dict[str, Any]) -> bytes:
 # By default load balancers and Kubernetes wait a second for a probe: the reason should arrive within that time.
 _READY_TIMEOUT_S: Final = 0.5
 _HOLDERS: Final = 100
-"""The highest number of lock holders in a state, which is sent every second."""
+"""The maximum number of lock holders in the state that is sent to the dashboard every second."""
 
 
 def report(node: Calls[Any]) -> dict[str, Any]:

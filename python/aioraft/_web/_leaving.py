@@ -112,7 +112,7 @@ async def _exit_if_disk_fails(node: Calls[Any]) -> None:
             _log.critical("this process ends, so that its supervisor starts another one for its node")
             # From a callback, because this task would keep SystemExit as its result.
             asyncio.get_running_loop().call_soon(_exit)
-    except RaftError:  # it was closed before it ran
+    except RaftError:  # the node was closed before this task ran
         pass
 
 

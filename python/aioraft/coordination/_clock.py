@@ -14,7 +14,8 @@ from typing import Final
 
 __all__ = ["steady", "steady_ns"]
 
-# Shorter sleeps of the machine are ignored. A measurement of the time asleep is repeated if it took longer than this.
+# The precision of the time asleep. A shorter sleep of the machine is ignored, and a measurement that takes longer is
+# repeated.
 _NOTICED_NS: Final = 1_000_000
 
 _slept_ns = 0

@@ -13,7 +13,8 @@ L1 in docs/internals.md).
 If a virtual machine is suspended or moved, its clock may stop, too. Once the node has caught up with the log, the table
 shows the loss. So the node also watches the table for each lock that it still holds after a renewal.
 
-A process may hold tens of thousands of locks. Only work that concerns all of them iterates over all, in `Slices`.
+A process may hold tens of thousands of locks. So the code iterates over all of them only for work that concerns all,
+and spreads that work over turns of the event loop (`Slices`).
 """
 
 from __future__ import annotations
@@ -176,9 +177,9 @@ class Claim:
         self.releasing: asyncio.Future[None] | None = None
         """Its release, once that was sent."""
         self.is_idle = False
-        """Whether no body runs under it, so that its loss does not count."""
+        """Whether no body runs under this claim. Its loss is then neither logged nor counted in the metrics."""
         self.cause = ""
-        """Why it was lost, as the end of a message, if this process was the cause."""
+        """Text for the end of an error message, if a blocked event loop has caused the loss; otherwise empty."""
         self._is_lost = False
         self._watching: asyncio.Future[None] | None = None
 
@@ -346,8 +347,9 @@ class Claims:
         return claim
 
     async def wait_holders(self, name: str, seen: int | None) -> list[tuple[int, int]]:
-        """Return the holders of `name` and their tokens, once the token is not `seen` (0: no holder; None: do not
-        wait).
+        """Wait until the holder's token differs from `seen`, and return the holders of `name` with their tokens.
+
+        `seen` is 0 if there was no holder. With None, the call does not wait.
 
         Cancelling a call does not end the watch in the core. The next call with the same arguments continues it.
         """
@@ -418,7 +420,10 @@ class Claims:
         return ahead_ns
 
     def stall(self, ttl: float) -> str:
-        """Return the end of a message if a blocked event loop has just lost a lock with this `ttl`, else ""."""
+        """If a blocked event loop explains the loss of a lock with this `ttl`, return a text that says so, else "".
+
+        The text is appended to the error and to the log line.
+        """
         still_s = max(self._late_s, _clock.steady() - self._check_at)
         if still_s < ttl / 2:
             return ""
@@ -453,7 +458,7 @@ class Claims:
             error = NotCommittedError(f"{claim.what} was not acquired: {error}")
             self._release(claim)
         if not claim.is_wanted:
-            self._release(claim)  # not earlier: concurrent commands may be applied in any order
+            self._release(claim)  # only now: a release sent earlier could be applied before the `acquire`
             return
         if isinstance(error, AppliedWithoutResultError):
             # The result was lost, for example because the node to which a client was connected has failed. Repeating
@@ -536,7 +541,7 @@ class Claims:
         return renewed_at + max(pause_s, 2 * (self._renewal_sent_at - renewed_at))
 
     def _renewed_since(self) -> Iterator[Callable[[], None]]:
-        """Yield the jobs that watch claims which were renewed since they got their lock. Short locks need no watch."""
+        """Yield jobs that watch the claims that were renewed since they got their lock. Briefly held ones need none."""
         while self._unrenewed:
             claim = next(iter(self._unrenewed.values()))
             if claim.held_at >= self._leases.renewed_at:
@@ -615,7 +620,7 @@ class LockHolder:
     name: str
     """The name of the lock, election or timer."""
     holder: int
-    """The id of the node, or of the client (`Client.id`), whose highest bit is set."""
+    """The id of the node or client (`Client.id`). Ids of clients are 2**63 or more."""
     token: int
     """The fencing token."""
     held_s: float | None

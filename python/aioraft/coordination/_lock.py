@@ -197,9 +197,9 @@ class LeaderChanges(AsyncIterator["Leader | None"]):
 
 @paced_calls
 class Election:
-    """The body of its `async with` runs while this node is elected, which need not be the leader in the sense of Raft.
+    """An election: the body of its `async with` runs while this node is elected.
 
-    Only one node leads at a time. Made by `Node.election`.
+    Only one node leads at a time. It need not be the Raft leader. Made by `Node.election`.
 
     ```python
     election = node.election("scheduler")
