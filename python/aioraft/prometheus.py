@@ -186,7 +186,7 @@ _FAMILIES: Final[list[_Figures | _Durations]] = [
     _gauge("aioraft_has_leader", "1 while it knows of a leader.", lambda status, _: status.leader is not None),
     _gauges(
         "aioraft_voters",
-        "Voters that this node is connected to, itself included, and others.",
+        "Voters by state: connected to this node (itself included), or missing.",
         "state",
         _voters,
     ),
@@ -220,7 +220,7 @@ _FAMILIES: Final[list[_Figures | _Durations]] = [
     ),
     _gauge("aioraft_log_bytes", "Bytes of the log's files.", lambda status, _: status.log_bytes),
     _gauge("aioraft_snapshot_bytes", "Bytes of the newest snapshot.", lambda status, _: status.snapshot_bytes),
-    _counters("aioraft_proposals", "Proposals of this process, by what came of them.", "outcome", _proposals),
+    _counters("aioraft_proposals", "Proposals of this process, by outcome.", "outcome", _proposals),
     _Durations(
         "aioraft_proposal_duration_seconds",
         "From the call to the result, of proposals that were applied.",
@@ -241,13 +241,13 @@ _FAMILIES: Final[list[_Figures | _Durations]] = [
     ),
     _counters(
         "aioraft_reads",
-        "Reads of this process, by what came of them.",
+        "Reads of this process, by outcome.",
         "outcome",
         lambda metrics: [("answered", metrics.reads.answered), ("failed", metrics.reads.failed)],
     ),
     _Durations(
         "aioraft_read_duration_seconds",
-        "From the call to the answer, of reads that had one.",
+        "From the call to the answer, of reads that were answered.",
         lambda metrics: metrics.reads.latency,
     ),
     _Durations("aioraft_fsync_duration_seconds", "Fsyncs of the log.", lambda metrics: metrics.fsync),
@@ -258,7 +258,7 @@ _FAMILIES: Final[list[_Figures | _Durations]] = [
     ),
     _gauges(
         "aioraft_queue_length",
-        "What waits inside: calls for consensus, news for the event loop, entries for apply.",
+        "Lengths of internal queues: calls for the driver, completions for the event loop, entries for apply.",
         "queue",
         lambda _, metrics: [
             ("inbox", metrics.queues.inbox),
@@ -285,7 +285,7 @@ _FAMILIES: Final[list[_Figures | _Durations]] = [
     ),
     _counters(
         "aioraft_peer_connections",
-        "How often there was a connection to the peer after there had been none.",
+        "How often the peer went from disconnected to connected.",
         "peer",
         lambda metrics: [(str(peer.id), peer.connections) for peer in metrics.peers],
     ),
@@ -304,7 +304,7 @@ _FAMILIES: Final[list[_Figures | _Durations]] = [
     ),
     _gauges(
         "aioraft_peer_snapshot_progress_ratio",
-        "How much the peer has of the snapshot that it is being sent, from 0 to 1; nothing while there is none.",
+        "Progress of the snapshot that is being sent to the peer, from 0 to 1; absent while none is being sent.",
         "peer",
         _progress,
     ),

@@ -269,7 +269,7 @@ impl AdminClient {
         let timeout = duration(timeout).filter(|timeout| !timeout.is_zero()).ok_or_else(|| {
             PyValueError::new_err(format!("timeout = {timeout}: it must be a number of seconds above 0"))
         })?;
-        // A longer one can overflow the clock.
+        // A longer timeout could overflow the clock.
         let timeout = timeout.min(std::time::Duration::from_secs(u32::MAX.into()));
         let (address, cluster, tls) = (self.address.clone(), self.cluster.clone(), self.tls.clone());
         Ok(ToolCall { address, cluster, ask, timeout, tls })

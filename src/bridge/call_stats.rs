@@ -15,7 +15,7 @@ pub enum CallOutcome {
     Overtaken,
     /// The proposal is certainly not committed.
     Refused,
-    /// The proposal may be applied.
+    /// It is unknown whether the proposal is or will be applied.
     Unknown,
 }
 
@@ -46,7 +46,7 @@ pub struct CallStats {
     pub failed: u64,
     /// Proposals that are certainly not committed.
     pub refused: u64,
-    /// Proposals that may be applied.
+    /// Proposals whose outcome is unknown.
     pub unknown: u64,
     /// From the call to the result, for applied proposals.
     pub latency: Histogram,

@@ -20,7 +20,7 @@ pub fn read(changes: Vec<ChangeRow>) -> PyResult<Vec<Change>> {
         "demote" => Ok(Change::Demote(id)),
         "remove" => Ok(Change::Remove(id)),
         "update" => Ok(Change::Update { id, identity: 0, address, metadata }),
-        other => Err(PyValueError::new_err(format!("{other:?} is no membership change"))),
+        other => Err(PyValueError::new_err(format!("{other:?} is not a membership change"))),
     });
     changes.collect()
 }

@@ -47,7 +47,7 @@ impl Chunks {
             Reading::Failed(_) => {}
             Reading::Closed => {
                 return Err(PyValueError::new_err(
-                    "restore has returned, and its chunks with it: read all of them inside restore",
+                    "restore has returned, so its chunks are closed: read all of them inside restore",
                 ))
             }
         }

@@ -65,8 +65,8 @@ use crate::python::logging::Loggers;
 pub struct Core {
     pub(super) owner: Owner,
     pub(super) identity: CoreIdentity,
-    /// Only for a client of a group: the node or client on whose thread it runs, and this `Core`'s number in the
-    /// `groups` of that one.
+    /// Only for a client of a group: the node or client on whose driver thread it runs, and this `Core`'s number in
+    /// that host's `groups`.
     host: Option<(Py<Self>, u64)>,
     /// The other groups of this node.
     pub(super) groups: GroupCores,
@@ -852,7 +852,7 @@ impl Core {
                      groups, after forking"
                 ),
                 ForeignThread::Thread => format!(
-                    "{name} was called from another thread than its event loop's: use \
+                    "{name} was called from another thread, not its event loop's: use \
                      asyncio.run_coroutine_threadsafe, or loop.call_soon_threadsafe"
                 ),
             })
@@ -940,8 +940,8 @@ impl Core {
         self.running(py)
     }
 
-    /// As [`Self::port_for_call`], with the current time and the call's deadline. Raises `late` if no time is left: the
-    /// driver would report another reason for the timeout.
+    /// As [`Self::port_for_call`], with the current time and the call's deadline. Raises `late` if no time is left,
+    /// instead of sending the call: the driver's timeout error would name a misleading reason.
     fn port_in_time(
         &self,
         py: Python<'_>,
@@ -1009,7 +1009,7 @@ fn deadline(timeout: Option<f64>) -> PyResult<(u64, Option<u64>)> {
     Ok((now_ns, Some(now_ns.saturating_add((seconds * 1e9) as u64))))
 }
 
-/// Whether no time is left for a call. It is not sent then.
+/// Whether no time is left for a call. Such a call is not sent.
 fn is_expired(timeout: Option<f64>) -> bool {
     timeout.is_some_and(|seconds| seconds <= 0.0)
 }

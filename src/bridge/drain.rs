@@ -36,17 +36,18 @@ pub(super) const SLICE: Duration = Duration::from_micros(500);
 /// A slice reads the clock once in this many steps.
 const STEPS_PER_CLOCK_READ: u32 = 4;
 
-/// The most calls of `Core.wait_room` that one slice resolves.
+/// The maximum number of calls of `Core.wait_room` that one slice resolves.
 const ROOM_WAITERS_PER_SLICE: usize = 256;
 
-/// The most calls that one slice resolves because their index is applied. Thousands may wait for the same entry.
+/// The maximum number of calls that one slice resolves because their index is applied. Thousands can wait for the same
+/// entry.
 const CURSOR_WAITERS_PER_SLICE: usize = 128;
 
-/// The most answers about locks in one slice. After an outage thousands may come at once, and the task that gets an
-/// answer needs thirty times as long as the drain needs to deliver it.
+/// The maximum number of answers about locks in one slice. After an outage thousands can come at once. The time limit
+/// is not enough for them: a task needs thirty times as long to handle an answer as the slice needs to deliver it.
 const ANSWERS_PER_SLICE: u32 = 64;
 
-/// The most log records that one slice passes to Python's `logging`.
+/// The maximum number of log records that one slice passes to Python's `logging`.
 const RECORDS_PER_SLICE: usize = 64;
 
 struct Slice {
@@ -176,7 +177,7 @@ impl Drain<'_> {
         } else if !waker.is_level_triggered() {
             rearmed = self.core.call_drain(this, self.core.futures.event_loop(this.py()), "call_soon");
         }
-        // Also after an error: without these entries, later ones would be applied after a gap.
+        // Keep the backlog even after an error: if its entries were lost, later ones would be applied after a gap.
         self.core.state.lock().backlog = backlog;
         rearmed
     }
@@ -544,8 +545,8 @@ impl Drain<'_> {
         let fit = state.calls.room_left(settings.max_pending_proposals, settings.max_pending_bytes);
         let admitted: Vec<_> =
             (0..fit.min(ROOM_WAITERS_PER_SLICE)).map_while(|_| state.room_waiters.pop_front()).collect();
-        // The tasks of the resolved calls might not propose, and so leave room. The next slice runs after their tasks,
-        // and resolves more.
+        // A task whose call is resolved here might not propose, and then its room stays free. The next slice runs after
+        // these tasks, and gives that room to other calls.
         let has_more = !state.room_waiters.is_empty() && fit > 0;
         drop(state);
         self.resolved += admitted.len();

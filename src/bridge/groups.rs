@@ -94,8 +94,8 @@ pub fn next_number() -> u64 {
     BEGUN.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Handles the completions of other groups, for about as long as those of the first one. Returns only errors that the
-/// event loop must raise.
+/// Handles the completions of the groups besides the first one, for about one `SLICE` in total. Returns only errors
+/// that the event loop must raise.
 pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
     let (py, core) = (this.py(), this.get());
     let (groups, began) = (&core.groups, Instant::now());
@@ -120,7 +120,7 @@ pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
         }
     }
     if is_last {
-        // Groups are left if the driver ended before it opened them, or if an error ended the loop above.
+        // Some groups remain in `cores` if the driver ended before it opened them, or if an error ended the loop above.
         let reason = core.state.lock().lifecycle.failure.as_ref().map(|(reason, _)| reason.clone());
         let left = std::mem::take(&mut *groups.cores.lock());
         for left in left.into_values() {

@@ -20,7 +20,7 @@ use super::loop_waker::LoopWaker;
 use crate::clock;
 use crate::python::logging::{of_slog, LogRecord, Loggers, Value};
 
-/// The most records in the queue; further ones are counted and dropped.
+/// The maximum number of records in the queue; further ones are counted and dropped.
 const CAPACITY: usize = 1_000;
 
 /// The shortest time between two reads of the levels of Python's loggers.
@@ -63,7 +63,7 @@ impl LogQueue {
         level >= self.thresholds[subsystem_position(target)].load(Ordering::Relaxed)
     }
 
-    /// Queues a record. If it does not name its node, adds this queue's node first.
+    /// Queues a record. If it has no field `node`, adds one with this queue's node in front.
     fn push(&self, mut record: LogRecord) {
         if record.fields.iter().all(|(name, _)| name != "node") {
             record.fields.insert(0, (Cow::Borrowed("node"), Value::Uint(self.node_id)));

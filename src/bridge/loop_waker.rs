@@ -15,8 +15,8 @@ use crate::port::Wake;
 
 /// Makes the event loop call `_drain`.
 ///
-/// Loops without `add_reader` get a thread that calls `call_soon_threadsafe`. That thread takes the GIL, so that the
-/// threads that wake the loop need not.
+/// Loops without `add_reader` get a thread that calls `call_soon_threadsafe`. That thread takes the GIL, so the
+/// threads that wake the loop do not need the GIL.
 pub struct LoopWaker {
     target: Target,
     thread: OnceLock<Arc<WakerThread>>,

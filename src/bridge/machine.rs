@@ -21,8 +21,8 @@ use crate::port::Applied;
 use crate::storage::snapshot::{Form, SnapshotFile};
 use crate::transport::client::messages::ANSWER_BYTES_MAX;
 
-/// The most entries in one call of `apply_batch`: enough to spread the cost of a transaction, few enough not to block
-/// the event loop for long.
+/// The maximum number of entries in one call of `apply_batch`: enough to spread the cost of a transaction, few enough
+/// not to block the event loop for long.
 pub const BATCH: usize = 256;
 
 /// The user's state machine.
@@ -114,8 +114,8 @@ impl Machine {
     fn not_applied(&self, py: Python<'_>, method: &str, index: u64, error: PyErr) -> ApplyFailed {
         let (stopped, it) = self.stopped();
         let message = format!(
-            "{method} raised {} for index {index}, which other replicas may not; the entry is not applied here and \
-             {stopped}: remove the cause and start {it} again",
+            "{method} raised {} for index {index}, which other replicas might not raise; the entry is not applied here \
+             and {stopped}: remove the cause and start {it} again",
             describe(py, &error)
         );
         ApplyFailed { message, cause: Some(error) }

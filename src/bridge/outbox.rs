@@ -2,8 +2,8 @@
 //!
 //! A proposal that is sent by itself wakes the driver, which costs more than the rest of `propose`, and needs its own
 //! append, fsync and message to each peer. So after a call of `Core._drain` has resolved several futures, the outbox
-//! keeps the proposals of their tasks until the event loop has run all these tasks and flushes it. A single proposal is
-//! sent immediately.
+//! keeps the proposals of their tasks until the event loop has run all these tasks and calls `Core._flush`. A single
+//! proposal is sent immediately.
 
 use crate::port::Proposal;
 

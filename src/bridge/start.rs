@@ -15,7 +15,7 @@ pub use crate::port::thread::{SpawnError, Spawned};
 pub use crate::transport::tls::certificate::Rights;
 pub use crate::transport::tls::Files;
 
-/// The driver that a `Core` runs. The options are boxed, to keep small the `Core` of each group, which has none.
+/// The driver that a `Core` runs. The options are boxed so that each group's `Core`, which has none, stays small.
 pub enum Start {
     /// A node of a cluster.
     Node(Box<NodeOptions>),

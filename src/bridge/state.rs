@@ -18,11 +18,11 @@ use crate::port::{Applied, ClaimAnswer, Completion, Token};
 /// What the caller can know about its proposal if the node ends before the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Commitment {
-    /// It may be applied.
+    /// It is unknown whether the proposal is or will be applied.
     Unknown,
-    /// It waited for room, and is not committed.
+    /// The proposal was still waiting for room, and is not committed.
     NotCommitted,
-    /// The call was not a proposal.
+    /// Any other call. This includes the commands about locks, timers and groups.
     NoProposal,
 }
 

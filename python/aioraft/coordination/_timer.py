@@ -43,7 +43,7 @@ class Schedule(Protocol):
     is_replicated: bool
     """Whether it follows replicated time; otherwise the wall clock."""
     ticks_at_once: bool
-    """Whether the first tick comes when the timer begins; otherwise it is the first one after that time."""
+    """Whether the timer ticks as soon as it begins; otherwise it waits for the next scheduled time."""
 
     def after(self, last: int) -> int:
         """Return the tick after `last`."""
@@ -123,12 +123,12 @@ _LOOK_INTERVAL_S: Final = 5.0
 # When no node waits for a timer any more, the cluster remembers its last tick for this long, plus one interval. If the
 # cluster forgot the tick earlier, the next one could come too early.
 _KEEP_S: Final = 60.0
-# Replaces `_KEEP_S` for `cron`, and for `missed="run"`, where missed ticks run later. Here two intervals are added.
+# Replaces `_KEEP_S` for `cron`, and for `missed="run"`, where missed ticks run later. Two intervals are added to it.
 _KEEP_LONG_S: Final = 30 * 86_400.0
 
 
-# If the last tick is ahead of the date by no more than this, the timer waits for the date to reach it: clocks differ a
-# little, and are set back a little.
+# If the last tick is ahead of the date (the wall clock) by no more than this, the timer waits for the date to reach the
+# tick: clocks differ a little, and are set back a little.
 _AHEAD_MAX: Final = 60 * _SECOND
 
 
@@ -257,7 +257,7 @@ class Timer(AsyncIterator[Tick]):
             while True:
                 with contextlib.suppress(LockLostError):
                     tick = await self._next()
-                    if not tick.lost:  # it may be lost while the answer is on its way
+                    if not tick.lost:  # the lock can be lost while the cluster's answer is on its way
                         self._rest(self._ttl)
                         return tick
                 self._let_go()
@@ -282,7 +282,7 @@ class Timer(AsyncIterator[Tick]):
             record, due = self._due()
             if await self._is_time(due):
                 token, _ = await self._ask(record, due)
-                if record.last == due:  # it is due by the cluster's time, too
+                if record.last == due:  # claimed: the tick is due by the cluster's time, too
                     self._note(due)
                     return Tick(self, record.claim, due, token, self._scheduled(due))
 
@@ -345,7 +345,8 @@ class Timer(AsyncIterator[Tick]):
         return now + steady_ns() - told_at
 
     async def _is_time(self, due: int) -> bool:
-        """Wait until a tick is due, and return whether it is. If not, check again: the date may have been set.
+        """Return True if the tick is due. Otherwise sleep until it is, at most `_LOOK_INTERVAL_S`, and return False:
+        the caller must compute the tick again, because the date may have been set meanwhile.
 
         Raises `LockLostError` as soon as the lock is lost.
         """
@@ -456,7 +457,7 @@ class Timer(AsyncIterator[Tick]):
 
 
 def _call(method: weakref.WeakMethod[Callable[[], None]]) -> None:
-    """Call a method whose object still exists."""
+    """Call a method, if its object still exists."""
     there = method()
     if there is not None:
         there()

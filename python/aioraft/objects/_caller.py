@@ -191,7 +191,7 @@ class Caller:
                 seconds = await wait_for_room(core, seconds)
             return await core.propose_in_task(data, seconds, OBJECT)
         except Exception:
-            await pause_after_refusals()  # not by `paced_call`, which costs each call a coroutine
+            await pause_after_refusals()  # `paced_call` does this too, but adds a coroutine to each call
             raise
 
     @paced_call
@@ -259,12 +259,12 @@ class Caller:
                             await self._core.wait_applied(self._core.applied)
         except TimeoutError as error:
             raise not_sent(newest.signature.what, self._obstacle(newest.version, lacking)) from error
-        except (FatalError, NodeClosedError) as error:  # for the core, this was no proposal
+        except (FatalError, NodeClosedError) as error:  # the core saw only a wait, so set the outcome
             error.outcome = Outcome.NOT_COMMITTED
             raise
 
     def _obstacle(self, version: int, lacking: list[int]) -> str:
-        """Return why the voters in `lacking` hold up a command. A problem of the whole cluster takes precedence."""
+        """Return why a command waits for the voters in `lacking`. A problem of the whole cluster takes precedence."""
         status = self._node.status()
         if status.leader is None:
             return f"there was no leader: {why_no_leader(status)}"
@@ -313,7 +313,9 @@ class Caller:
         return [number for number in voters if number not in away or number in self._known_commands.nodes]
 
     def _ask(self, voters: list[int]) -> None:
-        """Ask the other nodes to repeat their notes, once, if this node started from a snapshot that lacks some."""
+        """Ask the other nodes to repeat their notes, once, if this node's own note is applied and that of a voter is
+        missing. For example, this node may have started from a snapshot that lacks the note.
+        """
         known = self._known_commands.nodes
         if not self._has_asked and self._node.id in known and not known.keys() >= set(voters):
             self._has_asked = True

@@ -130,10 +130,10 @@ _log = logging.getLogger("aioraft.objects")
 
 
 class ObjectsMismatch(BaseException):
-    """The log contains a command that this node's objects do not have. The node must not skip it, so it stops.
+    """The log contains a command that this node's objects do not have. The node must not skip the command, so it stops.
 
-    It is the cause of the `FatalError`. It is a BaseException, because an Exception that `apply` raises is the result
-    of the entry, and does not stop the node.
+    This exception is the cause of the node's `FatalError`. It is a BaseException, because an Exception that `apply`
+    raises is the result of the entry, and does not stop the node.
     """
 
 
@@ -163,15 +163,16 @@ class Objects(StateMachine[Any]):
         self.open_caller: Caller | None = None
         self.unfinished: set[asyncio.Task[None]] = set()
         self.is_frozen = False
-        """Whether changes of the state are refused: the node runs, but applies no entry and restores no snapshot."""
+        """Whether changes of the state are refused. True from the node's start on, except while the node applies
+        entries or restores a snapshot."""
         self.remote: Remote | None = None
         self._core: Core | None = None
         self._is_applying = False
         self._alarm: float | None = None
         self._too_long: set[str] = set()  # fields that are too long to be compared
         self._due = 0.0
-        """The replicated time of the next call of `wake` or the next comparison of the state, whichever is earlier. It
-        happens before the first entry with this time or a later one."""
+        """The replicated time of the next call of `wake` or the next comparison of the state, whichever is earlier.
+        `_run_due` runs before the first entry whose timestamp has reached this time."""
         for name, target in self.targets.items():
             target._home, target._name = self, name
             object.__setattr__(target, "_checked", target._schema().checked)  # which the type parameters determine
@@ -337,7 +338,7 @@ class Objects(StateMachine[Any]):
         """Return the error for a call of `what` that cannot be sent."""
         if self._is_applying:
             return ReentrantCallError(
-                f"{what} was called inside a command, which cannot wait for it: put what both do into a plain method"
+                f"{what} was called inside a command, which cannot wait for it: move shared code to a plain method"
             )
         return NodeClosedError(f"{what}: the node of this object is not started yet")
 
@@ -509,7 +510,7 @@ def _rows(name: str, table: str, held: Any) -> Iterator[bytes]:
 
 
 def _machine(taken: Any) -> Iterator[bytes]:
-    """Return chunks with what `StateMachine.snapshot` has returned."""
+    """Return the result of `StateMachine.snapshot` as chunks, after a chunk that marks their beginning."""
     is_whole = _is(taken, *_CHUNK)
     yield encoder()(("machine", is_whole))
     for chunk in [taken] if is_whole else _as_iterator(taken):
@@ -523,7 +524,8 @@ _FIELD_BYTES_MAX: Final = 1 << 16
 def digests_of(
     targets: Mapping[str, Replicated], begun: Mapping[str, Fields], own: StateMachine[Any] | None, too_long: set[str]
 ) -> Digests:
-    """Return a digest of each field and table, by the names of the object and the attribute.
+    """Return a digest of each field and table, by the names of the object and the attribute, and the digest of the
+    state machine `own`, if it has one.
 
     `begun` has the fields whose initial values are in the log: others may still differ between nodes. Fields in
     `too_long` are left out, and so is what `Replicated.save` returns, since it may contain sets.

@@ -39,11 +39,11 @@ class Queue(Replicated, Generic[T]):
     ```
 
     - `maxsize`: the largest number of items; 0 means no limit.
-    - `attempts`: an item is set aside after so many leases that ended without `done`, see `failed`; 0 means no limit.
+    - `attempts`: an item is set aside (see `failed`) after this many leases ended without `done`; 0 means no limit.
     """
 
     _items: Table[int, tuple[int, T]]
-    """The priority and the item itself, by number. Leased items are included."""
+    """The priority and the item itself, by the item's number: the index of its `put`. Leased items are included."""
     _leases: Table[int, int]
     """The number of the leased item, by the number of the lease."""
     _ends: Table[int, float]
@@ -239,7 +239,7 @@ class Queue(Replicated, Generic[T]):
     async def _until(self, condition: str, waiters: Waiters, seconds: float | None, otherwise: str) -> None:
         """Wait until the query `condition` returns true. A node runs it on its own copy, and a client asks its node."""
         remote, limit = self._home.remote, asyncio.timeout(seconds)
-        if remote is not None and seconds == 0:  # an answer takes a moment
+        if remote is not None and seconds == 0:  # ask once: a deadline of 0 would pass before the node answers
             if not await getattr(self, condition)():
                 raise ReadTimeoutError(otherwise)
             return
@@ -293,7 +293,7 @@ class Queue(Replicated, Generic[T]):
         del self._items[number]
         if number in self._returns:
             del self._returns[number]
-        self._producers.wake()  # all, because the first one may have nothing to put any more
+        self._producers.wake()  # all producers, because the first one might not call `put` after all
 
     def _offer(self, number: int, priority: int | None = None) -> None:
         if priority is None:
@@ -302,7 +302,7 @@ class Queue(Replicated, Generic[T]):
         self._consumers.wake(1)
 
     def wake(self) -> None:
-        """Take back the items whose lease has ended, and offer those whose delay has."""
+        """Take back the items whose lease has ended, and offer those whose delay has ended."""
         for key in self._deadlines.due():
             if self._delayed.pop(key, 0) is None:
                 self._offer(key)

@@ -35,11 +35,11 @@ class _Order:
         self.parts: list[list[str]] = []
         """Empty until the first page is read."""
         self._room = 0
-        """How many keys can still be added. After that the parts are dropped: either they are too long, or no call
-        reads them."""
+        """How many more keys can be added before the parts are dropped. By then the parts have grown too long, or no
+        call reads pages any more."""
 
     def add(self, key: str) -> None:
-        """Add a key. Called before it is put into the table, if there are `parts`."""
+        """Add a key. Called before the key is put into the table, and only while `parts` is not empty."""
         if key in self._items:
             return
         self.parts[bisect_right(self._bounds, key)].append(key)
@@ -244,8 +244,8 @@ class Counter(Replicated):
 
     @command
     def add(self, n: int = 1) -> int:
-        """Add `n`, which may be negative, and return the new total. Beyond 64 bits it raises
-        `ApplyError`, caused by an OverflowError.
+        """Add `n`, which may be negative, and return the new total. If the total would not fit into a signed 64-bit
+        integer, this raises `ApplyError`, caused by an OverflowError.
         """
         self._set(self.total + n)
         return self.total
@@ -380,7 +380,7 @@ class List(Replicated, Generic[T]):
 
     @command
     def remove(self, item: T) -> bool:
-        """Remove the first item that is equal; return whether there was one."""
+        """Remove the first item that equals `item`; return whether there was one."""
         for place in range(self._first, self._first + len(self._items)):
             if self._items[place] == item:
                 self._pop(place)

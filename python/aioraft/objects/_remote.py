@@ -96,7 +96,7 @@ class Remote:
         target._home, target._name = self, name
         self.targets[name] = target
 
-    # The methods of `Home` and `Caller` in `_replicated`, which the objects call
+    # The methods of `Home` and `Sender` in `_replicated`, which the objects call
 
     @property
     def remote(self) -> Remote:
@@ -289,7 +289,7 @@ def _read(signature: Signature, written: bytes) -> Any:
 
 
 def _misread(signature: Signature) -> str:
-    return f"{signature.what} returned something else than this client's class declares"
+    return f"{signature.what} returned a type that this client's class does not declare"
 
 
 class _FieldOnNodes:
@@ -371,7 +371,7 @@ class JointAdmission:
         """
         loop = asyncio.get_running_loop()
         caller: asyncio.Future[bool] = loop.create_future()
-        if loop is not self._loop:  # the core raises the error
+        if loop is not self._loop:  # the caller then asks the core by itself, which raises the error
             caller.set_result(False)
             return caller
         question = self._newest

@@ -139,7 +139,7 @@ class Sender(Protocol):
 
     @property
     def core(self) -> Core:
-        """The node or client itself."""
+        """The `Core` of the node or client."""
         ...
 
     def command(
@@ -194,7 +194,7 @@ class Replicated:
 
     __slots__ = ("__dict__", "__orig_class__", "__weakref__", "_alarm", "_checked", "_home", "_name")
 
-    if TYPE_CHECKING:  # hidden at run time, when annotations declare the state
+    if TYPE_CHECKING:  # hidden at run time, where these annotations would declare replicated state
         _alarm: float | None
         _home: Home
         _name: str
@@ -250,8 +250,9 @@ class Replicated:
         """Have `wake` called when replicated time (see `now`) has reached `at`. This replaces the time that was set
         before; None cancels it.
 
-        Call this in commands, `wake` and `load` only. Replicated time advances even when there are no commands. Let a
-        command set the first time, and `load` only repeat it: in an upgrade, nodes load a new object one after another.
+        Call this in commands, `wake` and `load` only. Replicated time advances even when there are no commands. Choose
+        the time in a command, and let `load` only set that same time again. In a rolling upgrade each node loads a new
+        object at a different entry, so a time that `load` chose would differ between the nodes.
         """
         if self._home.is_frozen:
             raise changed_outside(f"the time of {type(self).__name__}.wake")
@@ -451,7 +452,8 @@ def command(function: Callable[..., Any] | None = None, /, *, version: int = 1) 
 
     As for `StateMachine.apply`, the method is not async, and depends only on its arguments and the object. `self.now`
     is the time; draw random numbers before the call, and pass them. If the method raises an exception, the caller gets
-    an `ApplyError`, and earlier changes remain, on every node. An OSError, such as a TimeoutError, stops the nodes.
+    an `ApplyError`, and earlier changes remain, on every node. An OSError (such as a TimeoutError), a MemoryError or a
+    RecursionError instead stops each node on which it is raised.
 
     If you change what the method does, or its arguments, give it the next `version`, and keep the former definition
     with `before`. A new method needs neither: its calls wait until every voter knows it.
@@ -479,7 +481,7 @@ def query(function: Callable[Concatenate[Any, P], R], /) -> Query[P, R]:
 
 
 def _has_own_timeout(function: Callable[..., Any]) -> bool:
-    """Whether the method has an argument called `timeout`. Then `timeout=` in a call is no deadline."""
+    """Whether the method has an argument called `timeout`. Then `timeout=` in a call goes to that argument."""
     return "timeout" in inspect.signature(function).parameters
 
 
@@ -637,8 +639,8 @@ T = TypeVar("T")
 _LOCAL: Final = "each node's own"
 
 Local: TypeAlias = Annotated[T, _LOCAL]
-"""Marks an attribute that is not replicated, and in no snapshot: one that `load` can compute from the others, or that
-only this node needs, such as `Waiters`."""
+"""Marks an attribute that is neither replicated nor saved in snapshots: one that `load` can compute from the others, or
+that only this node needs, such as `Waiters`."""
 
 
 _TAKEN: Final = frozenset({"entry", "load", "now", "on", "save", "wake", "wake_at"})
@@ -646,7 +648,7 @@ _TAKEN: Final = frozenset({"entry", "load", "now", "on", "save", "wake", "wake_a
 
 
 _INTERNAL: Final = frozenset({"__orig_class__", "_alarm", "_home", "_name"})
-"""Attributes that are no part of the state."""
+"""Attributes that are not part of the state."""
 
 
 class Schema:
@@ -688,7 +690,7 @@ class Schema:
         for name, member in members.items():
             what, value = f"{cls.__name__}.{name}", getattr(member, "made_by", None)
             if isinstance(value, Command | Query) and name in _TAKEN:
-                raise ConfigError(f"{what}: every replicated object has a {name} already: call it otherwise")
+                raise ConfigError(f"{what}: every replicated object has a {name} already: rename the method")
             if isinstance(value, Command):
                 newest_first = sorted(value.functions.items(), reverse=True)
                 self.commands[name] = {version: Signature(function, known, what) for version, function in newest_first}
@@ -728,7 +730,7 @@ class Schema:
             raise TypeError(f"{self._kind}.{name} is a Table, and cannot be {kind_of(value)}: assign a dict or a Table")
         if rows is getattr(target, name, None):
             return cast("Table[Any, Any]", rows)
-        # A new table stays the same object. That of another field is copied, as a snapshot would.
+        # A new table is used as it is. The table of another field is copied: after a restore, each field has its own.
         table: Table[Any, Any] = rows if isinstance(value, Table) and rows._is_new() else Table()
         if target._home is not UNATTACHED:
             table._belong_to(target._home, self.tables[name])

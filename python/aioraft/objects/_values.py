@@ -1,5 +1,5 @@
-"""The values of replicated objects: `Table`, a dictionary for state of any size, and the codec. That encodes arguments,
-results and state as MessagePack, for the log and for snapshots, by the types that a class declares.
+"""The values of replicated objects: `Table`, a dictionary for state of any size, and the codec. The codec encodes
+arguments, results and state as MessagePack, for the log and for snapshots, by the types that a class declares.
 
 `writer` also limits how deeply values are nested. msgspec recurses until the stack is full, and `apply` has less stack
 left than a caller. A value that the caller can encode and `apply` cannot would stop every node, again at each start.
@@ -52,12 +52,12 @@ _ROWS: Final = 1000
 """Rows in a part of a snapshot. Reading them takes well under a millisecond."""
 
 _SEARCHED: Final = 20_000
-"""How many rows `_key_of` searches, which takes some milliseconds. It is called after a comparison has found a
-difference."""
+"""How many rows `_key_of` searches, which takes some milliseconds. The search runs only after a comparison of the
+replicas has found a difference."""
 
 _SETTLED: Final = 4
-"""After a snapshot, each change of the table moves this many deferred changes into `_rows`. It defers only one itself,
-so their number shrinks."""
+"""While a snapshot reads `_rows`, changes of the table are deferred. Afterwards each new change is still deferred, but
+moves this many deferred ones into `_rows`, so their number shrinks."""
 
 
 class _Unfrozen:
@@ -175,8 +175,8 @@ class Table(MutableMapping[K, V]):
         return len(self._rows) - len(self._gone) + len(self._added)
 
     def __iter__(self) -> Iterator[K]:
-        # This check for changes during an iteration replaces that of `dict`, which would raise only on nodes that are
-        # not taking a snapshot.
+        # Raise if keys are added or removed during the iteration. The check of `dict` is not enough: during a snapshot
+        # `_rows` does not change, so that check would raise on some nodes only.
         sizes = self._sizes
         for keys in (self._rows, self._added):
             for key in keys:
@@ -260,7 +260,7 @@ class Table(MutableMapping[K, V]):
         return next((key for key in islice(self, _SEARCHED) if _row_number(key) == number), None)
 
     def _rewritten(self, data: bytes) -> bytes:
-        """Encode a value again as this build does: its class may have a new field, and an `int` be a `float` now."""
+        """Encode a value again as this build does: its class may have a new field, or declare `float` for an `int`."""
         try:
             return self._write(self._read(data))
         except (TypeError, ValueError, OverflowError):  # a command that reads the value raises the error
@@ -338,7 +338,7 @@ def decoder(hint: Any) -> Callable[[bytes], Any]:
     if issubclass(msgspec.ValidationError, ValueError):
         return decode
 
-    def decode_with_old_msgspec(data: bytes) -> Any:  # before 0.21, its errors were no ValueErrors
+    def decode_with_old_msgspec(data: bytes) -> Any:  # before 0.21, its errors were not ValueErrors
         try:
             return decode(data)
         except msgspec.MsgspecError as error:
@@ -366,7 +366,7 @@ def check(hint: Any, what: str, *, sets: bool = False) -> None:
         if isinstance(part, inspect.CustomType):
             raise ConfigError(
                 f"{what} holds a {part.cls.__name__}, which the codec cannot write: use builtin types, dataclasses, "
-                "named tuples or msgspec.Struct; for a state see Replicated.save"
+                "named tuples or msgspec.Struct; for other state, see Replicated.save"
             )
         if not sets and isinstance(part, (inspect.SetType, inspect.FrozenSetType)):
             raise ConfigError(
@@ -392,7 +392,7 @@ def nests(hint: Any) -> bool:
 
 
 def has_floats(hint: Any) -> bool:
-    """Whether a type contains `float`. An earlier build may have stored an `int` there, which has other bytes."""
+    """Whether a type contains `float`. An earlier build may have stored an `int` there, which encodes differently."""
     inspect = _msgspec().inspect
     return any(isinstance(part, inspect.FloatType) for part in _type_parts(inspect.type_info(hint), inspect))
 
@@ -455,7 +455,7 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX) -> Callable[[object], bytes
     def write(value: object) -> bytes:
         try:
             data = encode(value)
-            # Each level takes a byte that is not in `_NO_LEVEL`, so few values need an exact count.
+            # Each level begins with a byte that is not in `_NO_LEVEL`. Count levels only if there are many such bytes.
             if len(data) <= levels_max or len(data.translate(None, _NO_LEVEL)) <= levels_max:
                 return data
             if not _is_deeper(value, levels_max):

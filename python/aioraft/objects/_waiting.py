@@ -59,7 +59,7 @@ class Waiters:
             await future
         except asyncio.CancelledError:
             if not future.cancelled():
-                self.wake(1)  # it was woken as well: pass that on to another task
+                self.wake(1)  # this task was woken before it was cancelled: wake another one in its place
             raise
         finally:
             self.waiting.pop(future, None)
@@ -99,7 +99,7 @@ class Deadlines(Generic[K]):
         self._times[key] = at = self._owner.now + seconds
         heapq.heappush(self._heap, (at, key))
         first_at, first = self._heap[0]
-        # Most keys are due after the first one, whose time is planned already.
+        # Most keys are due after the earliest one, for which `wake_at` was called already.
         is_planned = first != key and first_at == self._owner._alarm
         if not is_planned or len(self._heap) > 2 * len(self._times) + _OUTDATED_MAX:
             self._plan()
@@ -130,7 +130,7 @@ class Deadlines(Generic[K]):
     def _plan(self) -> None:
         while self._heap and self._times.get(self._heap[0][1]) != self._heap[0][0]:
             heapq.heappop(self._heap)
-        if len(self._heap) > 2 * len(self._times) + _OUTDATED_MAX:  # of keys that were postponed often
+        if len(self._heap) > 2 * len(self._times) + _OUTDATED_MAX:  # many keys were postponed or dropped
             self._heap = sorted((at, key) for key, at in self._times.items())
         self._owner.wake_at(self._heap[0][0] if self._heap else None)
 
@@ -187,7 +187,7 @@ class Changes(Generic[V]):
         self._readers: dict[str, Waiters] = {}
         """The readers that wait for a change, by their prefixes."""
         self._unread = self._unread_bytes = 0
-        """Changes since all readers were woken the last time, and the sizes of their entries."""
+        """The number of changes since all readers were last woken, and the sizes of their entries."""
         self._recent: deque[tuple[int, str, V | _Gone, int]] = deque()
         self._bytes = 0
         self._complete_after = 0

@@ -68,7 +68,9 @@ class PanickedError(RawError):
 
 
 class ProposalDroppedError(RawError):
-    """Nothing was proposed: no leader, a transfer of the leadership, or `Config.max_uncommitted_size` is reached."""
+    """Nothing was proposed: there is no leader, the leadership is being transferred, or `Config.max_uncommitted_size`
+    is reached.
+    """
 
 
 class ConfChangeError(RawError):

@@ -154,8 +154,8 @@ class Leading(Steps[Term], of=_leadership.Leading):
 class Lock(Bodies[Grant]):
     """As `aioraft.coordination.Lock`, for threads: each thread that enters it waits in line by itself.
 
-    A thread cannot be cancelled when it loses the lock. It learns of that by `Grant.lost`, `Grant.check`, which raises,
-    and the end of the `with`, which raises `LockLostError`.
+    A thread cannot be cancelled when it loses the lock. Instead `Grant.lost` becomes true, and both `Grant.check` and
+    the end of the `with` raise `LockLostError`.
     """
 
     name = value(_lock.Lock, lambda lock: lock.name)
@@ -188,8 +188,8 @@ class Election(Bodies[Grant]):
     def resign(self) -> None:
         """Give up the leadership, and wait until the body of the `with` has ended, so that the next process can lead.
 
-        If the body itself calls this, it ends here, by an `asyncio.CancelledError` that the `with` catches. If this
-        object does not lead, the call returns at once.
+        If the body itself calls this, the call raises `asyncio.CancelledError`, which ends the body, and which the
+        `with` catches. If this object does not lead, the call returns at once.
         """
         if self._is_inside():
             self._run(_give_up)
@@ -328,7 +328,7 @@ class Client(Calls[Any]):
     def groups(self, kind: str, make: Any) -> ClientGroups[Any]:
         """Return the groups of this kind: see `aioraft.Client.groups`, and `Node.groups` for `make`."""
         made = without_mark(make)
-        # Without a connection, because a forked child makes one of its own.
+        # This does not connect, and the proxy finds its target again in a forked child, which has its own client.
         groups = ClientGroups[Any](self._per_process, lambda client: client.groups(kind, made))
         groups._target(self._per_process.runner())  # checks the arguments
         return groups
@@ -385,7 +385,7 @@ class Group(_ReplicaCalls[Any], Generic[G], of=_groups.Group):
         """Do nothing: a group starts with its node."""
 
     def close(self) -> None:
-        """End this process's connection to the group, if it has no copy of it."""
+        """End this process's connection to the group. There is one only if the process has no copy of the group."""
         if self._per_process.runner() is self._made_at:  # not in a forked child
             with contextlib.suppress(NodeClosedError):
                 self._run(lambda group: group.aclose())
@@ -417,7 +417,7 @@ class Groups(Proxy, Generic[G], of=_groups.Groups):
     remove = blocking(_Groups.remove)
 
     def __getitem__(self, name: str) -> Group[G]:
-        """Return the group called `name`. Raises KeyError if this node knows of none."""
+        """Return the group called `name`. Raises KeyError if this node has no copy of it."""
         return cast(Group[G], self._run(lambda groups: groups[name]))
 
     def __iter__(self) -> Iterator[str]:

@@ -346,7 +346,7 @@ def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> W
 
 
 def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -> Proposing[P]:
-    """Wrap `propose`. If it has no other arguments than the data, the calling thread sends the proposal itself.
+    """Wrap `propose`. If the data is the only argument of a call, the calling thread sends the proposal itself.
 
     This saves a task and two turns of the loop, between which all threads compete for the GIL.
     """
@@ -546,8 +546,8 @@ class LoopThread:
     def call(self, function: Callable[..., Any], *args: Any, begin: Callable[[_Call], bool] | None = None) -> Any:
         """Call `function` on the loop's thread, and return its result. If that is a coroutine, wait for it.
 
-        `begin` is called first, on this thread. If it has arranged that the loop's thread ends the call, it returns
-        True, and `function` is not called.
+        `begin` is called first, on this thread. It returns True if it has started the work itself: then `function` is
+        not called, and the loop's thread only delivers the result.
 
         If Ctrl-C or another signal handler interrupts the wait, the coroutine is cancelled, and has ended when this
         raises.
@@ -648,7 +648,7 @@ class LoopThread:
                 finally:
                     self.is_over = True  # the runner cancels the remaining tasks
         except RuntimeError:
-            if not process.is_ending:  # asyncio ends the executor with a thread, which Python 3.12 refuses then
+            if not process.is_ending:  # asyncio starts a thread to end its executor; Python 3.12 refuses that at exit
                 raise
         finally:
             process.open.discard(self)
@@ -722,7 +722,7 @@ class _Call:
             self.end(result, None)
 
     async def _wait(self, coroutine: Coroutine[Any, Any, Any]) -> None:
-        """Wait for the coroutine, and end the call. A callback would take another turn of the loop."""
+        """Wait for the coroutine, and end the call. A done callback would take another turn of the loop."""
         try:
             result = await coroutine
         except asyncio.CancelledError:  # by the end of the loop, or by `interrupt`, after which the result is not used
@@ -755,7 +755,7 @@ class _Call:
             self._task.add_done_callback(lambda _: self.give_up(None))
 
     def give_up(self, error: BaseException | None) -> None:
-        """End the call if its task was cancelled before it began, or if it has none."""
+        """End a call that `_wait` will not end: the call has no task, or its task was cancelled before it began."""
         if self._coroutine is not None:
             self._coroutine.close()
         self.end(None, error)

@@ -48,7 +48,7 @@ class Cluster(Generic[R]):
     one, the logs are in memory, and a node that has stopped cannot be restarted. `seed` decides which messages `drop`
     loses; None chooses a seed at random (see `Cluster.seed`).
 
-    Network faults drop packets silently: connections stay up. All of them last until `heal`.
+    Network faults drop packets silently: connections stay up. `heal` ends all network faults.
     """
 
     def __init__(
@@ -184,7 +184,7 @@ class Cluster(Generic[R]):
     def partition(self, *groups: Iterable[int]) -> None:
         """Deliver messages only within each group. A node in no group is isolated.
 
-        This replaces an earlier partition. `delay` and `drop` continue until `heal`.
+        This replaces earlier calls of `partition`, `isolate` and `cut`. `delay` and `drop` continue until `heal`.
         """
         for group in groups:
             if not isinstance(group, Iterable):
@@ -218,7 +218,7 @@ class Cluster(Generic[R]):
             self._faults.drop(one, other, share)
 
     def heal(self) -> None:
-        """End `partition`, `isolate`, `cut`, `delay` and `drop`. Nodes that hang or have crashed stay so."""
+        """End `partition`, `isolate`, `cut`, `delay` and `drop`. This does not affect paused or crashed nodes."""
         self._faults.heal()
 
     @contextlib.contextmanager
@@ -251,7 +251,8 @@ class Cluster(Generic[R]):
     async def restart(self, number: int) -> Node[R]:
         """Start node `number` again, from its data directory and with a new state machine, and return it.
 
-        Crash it, or close it, first. Raises `RaftError` if the logs are in memory: such a node cannot be restarted.
+        A node that still runs is closed first. Raises `RaftError` if the logs are in memory: such a node cannot be
+        restarted.
         """
         if self._data_dir is None:
             raise RaftError(f"node {number} cannot come back: its log was in memory; give the cluster a data_dir")
@@ -272,7 +273,7 @@ class Cluster(Generic[R]):
         if number is None:
             number = max(self._nodes) + 1
         elif number in self._nodes:
-            raise ValueError(f"node {number}: this cluster has, or had, one of that id; no id is used twice")
+            raise ValueError(f"node {number}: this cluster has or had a node with that id; no id is used twice")
         self._ports.append(reserved_port())
         self._members[number] = f"127.0.0.1:{self._ports[-1].getsockname()[1]}"
         self._nodes[number] = node = self._node(number)

@@ -223,7 +223,7 @@ def compare(record: Record, outcome: str, where: str) -> None:
         raise Disagreement(
             "apply is deterministic",
             record.entry,
-            f"It came to\n  {record.outcome}  on {record.where},\n  {outcome}  on {where}.\n"
+            f"The outcome was\n  {record.outcome}  on {record.where},\n  {outcome}  on {where}.\n"
             "`apply` depends on more than the state and the entry: a local clock, randomness, the order of a set?",
         )
 
@@ -333,7 +333,7 @@ SNAPSHOTS: Final = 6
 """How many snapshots are checked for each simulated cluster."""
 
 FOLLOWING: Final = 32
-"""How many later entries a restored state machine applies at least, if there are as many."""
+"""How many later entries a restored state machine applies at least, unless the log ends first."""
 
 
 class Walker:
@@ -616,7 +616,7 @@ def _globals(kinds: Iterable[type]) -> Iterable[dict[str, Any]]:
 def _attributes(kind: type) -> dict[str, Any]:
     """Return the attributes of a class that is written in C, and refuses `setattr`. Call `_changed` after a change.
 
-    A subclass in its place would not do: decoders compare classes by identity.
+    Replacing the class by a subclass would not work: decoders compare classes by identity.
     """
     [found] = gc.get_referents(vars(kind))  # `vars` returns a read-only view
     return cast("dict[str, Any]", found)

@@ -29,7 +29,7 @@ NOW: Final = 1_735_689_000.0
 """Ten minutes before the end of a year, in UTC, so that the clocks of the nodes differ even in the year."""
 
 APART: Final = 1.5 * 86_400.0
-"""Seconds between the clocks of two nodes, up to a third more or less."""
+"""Seconds between the initial clocks of two nodes with consecutive ids, up to a third more or less."""
 
 SPEEDS: Final = (1, 60, 3600)
 """The speeds of the nodes' clocks, so that a second, or a day, has passed on one node and not on another."""
@@ -79,7 +79,10 @@ class SimulationError(AssertionError):
 
     @functools.cached_property
     def transcript(self) -> tuple[str, ...]:
-        """What happened before the failure. The first use repeats the simulation; it is empty if that does not fail."""
+        """What happened before the failure. The first access runs the simulation again to record this.
+
+        Empty if that run does not fail in the same way, or if the failure was found after the cluster had ended.
+        """
         return tuple(self._tell())
 
 
@@ -102,7 +105,7 @@ class SimulationReport:
     starts: int
     """Starts of nodes."""
     stops: int
-    """Nodes that stopped because of what `apply` raised (OSError, MemoryError, RecursionError)."""
+    """How often a node stopped because of what `apply` raised (OSError, MemoryError, RecursionError)."""
     leaders: int
     """Elected leaders."""
     faults: Mapping[str, int]

@@ -173,7 +173,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
-    """Called by pytest: a simulation that has passed runs again in another process, once for all seeds."""
+    """Called by pytest: a simulation that has passed runs again in another process, with one of its seeds only."""
     __tracebackhide__ = True
     used = USED.get(item)
     if used is None or used.seed is None or not isinstance(item, pytest.Function):
@@ -285,8 +285,8 @@ def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> RaftSimul
 
 # The second run of a simulation test, in a process with other string hashes
 #
-# In one process all replicas have the same hashes. So results that depend on hashes are equal, although they differ in
-# a real cluster. The whole test runs again, because its state machine may be defined inside it.
+# In one process all replicas have the same hashes. So results that depend on hashes are equal there, but would differ
+# in a real cluster. The whole test runs again, because its state machine may be defined inside it.
 
 VARIABLE: Final = "AIORAFT_SIMULATION_LIVES"
 TIME_ZONE: Final = "SIM-11:30"
