@@ -3,7 +3,8 @@
 //! Creating an `asyncio.Future`, scheduling its callback and running that callback take eight calls of the loop's
 //! Python functions. Under load, these calls limit the rate of proposals. A task can await any object with the
 //! attribute `_asyncio_future_blocking` (`asyncio.isfuture`), so `TaskFuture` has only the methods that a task uses.
-//! Code that looks at what a task awaits sees the difference: anyio also cancels a task whose result has just come.
+//! Code that inspects what a task awaits can notice the difference. anyio does not cancel a task whose `asyncio.Future`
+//! is done, but it does cancel one whose `TaskFuture` is done.
 
 use parking_lot::Mutex;
 use pyo3::exceptions::asyncio::{CancelledError, InvalidStateError};

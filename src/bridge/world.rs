@@ -170,8 +170,8 @@ impl Replica {
                         applied += 1;
                     }
                 }
-                // Exceptions that are not meant for `apply`, such as KeyboardInterrupt, are raised to the caller of
-                // `run`.
+                // A BaseException that is not an Exception, such as KeyboardInterrupt, is not a failure of `apply`. It
+                // is raised to the caller of `run`.
                 Err(ApplyFailed { cause: Some(cause), .. }) if !cause.is_instance_of::<PyException>(py) => {
                     return Err(cause);
                 }

@@ -148,8 +148,8 @@ impl Client {
             "this client's session has expired, and its locks are released: no node has received anything from it for \
              {ttl:?}, or an operator has released one of its locks"
         );
-        // A request for a lock, a claim, ends with its session. So a repeated command about one does no harm: it is
-        // proposed again in the next session.
+        // Claims (requests for locks) end with their session, so repeating a command about a claim does no harm. Such
+        // commands stay pending, and are proposed again in the next session.
         let is_claim = |command: &Command| CommandKind::Coordination.is_of(command.as_bytes());
         for proposal in self.proposals.take_where(|it| it.attempts > 0 && !is_claim(&it.command)) {
             let reason = format!(
@@ -181,7 +181,7 @@ impl Client {
         }
     }
 
-    /// Passes a result to the application. It is the payload of an [`Applied`] entry.
+    /// Passes a result to the application, as the payload of an [`Applied`] entry.
     fn result(&mut self, token: Token, index: u64, kind: CommandKind, outcome: &[u8]) {
         let command = Command::of(kind, outcome);
         self.deliveries.result(Applied { index, term: self.leadership.term, command, token: Some(token) });
@@ -239,8 +239,8 @@ impl Client {
         self.refresh_status(host.id, status);
     }
 
-    /// Looks for another host if the application of this one hangs while calls wait for it. The node itself still
-    /// answers then, and may even lead.
+    /// Looks for another host if this host's application hangs while calls wait for it. Heartbeats do not time out
+    /// then, because the host's driver still answers them. The host may even be the leader.
     fn check_application(&mut self, host: &mut Host, status: &Status) {
         let (now, at, timeout) = (Instant::now(), status.application_applied, self.options.dialling.silence_timeout);
         match host.health.stuck_at.filter(|_| at < status.commit) {

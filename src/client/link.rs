@@ -94,7 +94,7 @@ pub struct Host {
 /// The signs that a client needs another host.
 #[derive(Default)]
 pub struct HostHealth {
-    /// The host closes, or cannot serve this client: another host is needed.
+    /// The host is closing, or cannot serve this client: another host is needed.
     pub cannot_serve: bool,
     /// Since when the host has reported no leader.
     pub leaderless_since: Option<Instant>,
@@ -149,7 +149,7 @@ impl Link {
 
     pub fn put(&mut self, request: &ClientRequest<'_>) {
         if request.size() > FRAME_BYTES_SOFT_MAX {
-            // A large request fits only into a frame of its own.
+            // A large request needs a separate frame.
             self.duplex.close_frame();
         }
         self.duplex.put(|buffer| request.put(buffer));

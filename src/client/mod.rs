@@ -31,8 +31,9 @@ use crate::port::thread::{self, SpawnError, Spawned, Start, UnstartedClient};
 use crate::port::{Port, Status, Wake};
 
 /// Starts a client on a new thread. When the client has a session, the application gets
-/// [`Listening`](crate::port::Completion::Listening). Until then the client continues to try. It stops only if all
-/// nodes refuse it because of its options ([`Stopped`](crate::port::Completion::Stopped)).
+/// [`Listening`](crate::port::Completion::Listening). Until then the client continues to try. It stops by itself only
+/// if all nodes refuse its first session because of its options, or if its group was removed
+/// ([`Stopped`](crate::port::Completion::Stopped)).
 ///
 /// # Errors
 /// The operating system cannot start a thread.

@@ -30,7 +30,7 @@ pub const HEARTBEAT: u64 = 0;
 /// Heartbeats per `silence_timeout`.
 const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 
-/// While more bytes are unsent, further proposals are not encoded.
+/// No further proposals are encoded while at least this many bytes are unsent.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
 
 /// How long a closing client tries to close its session on the host.
@@ -106,7 +106,7 @@ impl Client {
         }
     }
 
-    /// Runs until the client is closed. Returns the reason if it cannot start.
+    /// Runs until the client is closed. Returns the reason if it cannot start, or if its group was removed.
     pub async fn run(mut self) -> Option<Fatal> {
         if self.options.addresses.is_empty() {
             let message = "a client needs the address of at least one node".to_owned();
@@ -142,7 +142,8 @@ impl Client {
         }
     }
 
-    /// Whether to read from the host. If the application has too many results to process, it wakes the client later.
+    /// Whether to read from the host: not while the application has too many results to process. The application wakes
+    /// the client once it has caught up.
     fn is_reading(&self) -> bool {
         self.application.port.completions.unapplied_bytes() <= self.options.max_unapplied_bytes
     }
@@ -368,7 +369,7 @@ impl Client {
             self.failures.last_error = Some(format!("{address}: {reason}"));
             self.show_obstacle();
         }
-        // If all nodes redirect the client, none serves it.
+        // A redirect is normal, unless it ends a round in which all addresses have failed.
         if std::mem::take(&mut self.failures.is_redirected) && !is_round_over {
             tracing::debug!(%address, "the node at {address} redirects this client: {reason}");
         } else if self.failures.log_limiter.may_log((address.to_string(), reason), now) {
@@ -512,7 +513,7 @@ impl Client {
         let timeout = self.options.dialling.silence_timeout;
         let deadline_ns = self.proposals.next_deadline_ns().min(self.calls.next_deadline_ns());
         let deadline_ns = deadline_ns.min(self.closing_ns.unwrap_or(u64::MAX));
-        // Without a deadline, the sum would overflow.
+        // Without a deadline, `deadline_ns` is `u64::MAX`. The limit keeps the sum with `now` from overflowing.
         const WAIT_MAX: Duration = Duration::from_secs(3600);
         let mut until = now + Duration::from_nanos(deadline_ns.saturating_sub(now_ns)).min(WAIT_MAX);
         for link in self.links.host.iter().chain(&self.links.successor) {

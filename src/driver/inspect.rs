@@ -35,10 +35,10 @@ const READ_BYTES: u64 = 4 << 20;
 /// Why there is no report, and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum InspectError {
-    /// It is no data directory, or has a newer format.
+    /// The path is not a data directory, or the directory has a newer format.
     #[error(transparent)]
     Storage(StorageError),
-    /// The operating system refuses to read it.
+    /// The operating system cannot read a file or directory.
     #[error("cannot {operation} {}: {source}; look at it as the user that runs the node, and check the disk", path.display())]
     Unreadable {
         /// The file or directory.
@@ -50,7 +50,7 @@ pub enum InspectError {
     },
     /// A running node changes the directory too fast.
     #[error(
-        "the data directory {0} is used by a running node, and its files came and went {ATTEMPTS} times while they were \
+        "the data directory {0} is used by a running node, and its files changed {ATTEMPTS} times while they were \
          read: try again when the node has less to do, or stop it first"
     )]
     Busy(PathBuf),
@@ -65,12 +65,13 @@ impl From<StorageError> for InspectError {
     }
 }
 
-/// Reports on a data directory. If a running node uses it, the report shows the state at some recent moment. It writes
-/// nothing and takes no lock. It shows the first group in full, or the `wanted` one if there is one of that name.
+/// Reports on a data directory. If a running node uses it, the report shows the state at some recent moment. This
+/// function writes nothing and takes no lock. The report shows the first group in full, or the `wanted` one if there is
+/// one of that name.
 ///
 /// # Errors
 ///
-/// It is no data directory, or it cannot be read. Damage is no error, but part of the report.
+/// `dir` is not a data directory, or cannot be read. Damage is not an error: the report describes it.
 pub fn inspect(dir: &Path, wanted: Option<&GroupName>) -> Result<Report, InspectError> {
     for attempt in 1..=ATTEMPTS {
         match look(dir, wanted) {

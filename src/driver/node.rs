@@ -73,7 +73,7 @@ enum Stop {
 impl From<Fault> for Stop {
     fn from(fault: Fault) -> Self {
         match fault {
-            // An error of the disk is always reported as one, also if it occurred when the engine read the log.
+            // A failed read of the log is reported as a disk error, not as a fault of the engine.
             Fault::Storage(error) => Self::Storage(error),
             fault => Self::Fault(fault),
         }

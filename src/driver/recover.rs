@@ -28,7 +28,7 @@ use crate::storage::{self, GroupState, GroupWrite, LogReader, Opened, StorageErr
 /// The most bytes of entries that are read at a time.
 const READ_BYTES: u64 = 1 << 20;
 
-/// Why a directory cannot be recovered. It is unchanged.
+/// Why a directory cannot be recovered. The directory is unchanged, unless the final write to its log has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The directory cannot be opened, or its log cannot be written.
@@ -96,7 +96,8 @@ pub fn preview(dir: &Path) -> Result<Recovery, RecoverError> {
 /// kept in the folder `copies`, or beside `dir` if that is `None`.
 ///
 /// # Errors
-/// The directory cannot be recovered. Nothing has changed.
+/// The directory cannot be recovered. It is unchanged, unless the final write to its log has failed: that write may
+/// have reached the disk, and the copy stays.
 pub fn recover(dir: &Path, copies: Option<&Path>) -> Result<Recovery, RecoverError> {
     let (mut opened, batch, mut recovery) = prepare(dir)?;
     recovery.copy = Some(keep_copy(dir, copies)?);
@@ -311,7 +312,7 @@ fn keep_copy(dir: &Path, copies: Option<&Path>) -> Result<PathBuf, RecoverError>
         return Err(RecoverError::Copy { to, source: io::Error::other("this is inside the data directory") });
     }
     let failed = |source| RecoverError::Copy { to: to.clone(), source };
-    storage::disk::private().create(&to).map_err(failed)?; // one that exists is the copy of another recovery
+    storage::disk::private().create(&to).map_err(failed)?; // never overwrites another recovery's copy
     let copied = copy(dir, &to).and_then(|()| File::open(to.parent().unwrap_or(Path::new(".")))?.sync_all());
     copied.map_err(|source| {
         // An incomplete copy must not stay.

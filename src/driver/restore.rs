@@ -37,7 +37,7 @@ pub enum RestoreError {
         /// The name of one entry in it.
         found: String,
     },
-    /// The file cannot be read, or is no backup.
+    /// The file cannot be read, or is not a backup.
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// The engine's state in the backup cannot be read.
@@ -61,7 +61,7 @@ pub enum RestoreError {
     )]
     Clock(u64),
     /// The backup's index or term is higher than any cluster can reach.
-    #[error("{}: no cluster can reach its entry {index} in term {term}: it is no backup", file.display())]
+    #[error("{}: no cluster can reach its entry {index} in term {term}: it is not a backup", file.display())]
     Place {
         /// The backup.
         file: PathBuf,
@@ -143,7 +143,8 @@ fn check_empty(dir: &Path) -> Result<bool, RestoreError> {
     Ok(true)
 }
 
-/// Whether a path has `..` after a folder that does not exist. Once that is created, the path may lead to a directory in use.
+/// Whether a path has `..` after a folder that does not exist. Once that folder is created, the path may lead to a
+/// directory in use.
 fn leaves_missing_folder(dir: &Path) -> bool {
     dir.ancestors().any(|part| part.ends_with("..") && !part.exists())
 }

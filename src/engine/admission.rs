@@ -33,7 +33,7 @@ pub enum Refused {
     /// A field has a value that this type of message cannot have.
     #[error("a field has a value that its type of message cannot have")]
     Field,
-    /// It requires entries that this node has acknowledged and does not have.
+    /// A heartbeat commits entries that this node has acknowledged, but no longer has.
     #[error("it presumes entries that are not in this node's log: a data directory was wiped or rolled back")]
     LostLog,
     /// A follower acknowledges entries that the leader does not have.
@@ -126,7 +126,7 @@ pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> R
         return Err(Refused::Field);
     }
     let is_read_request = kind == MessageType::MsgReadIndex;
-    // raft-rs treats a message without a term as one of its own node. Only read requests have none.
+    // raft-rs treats a message without a term as a local one. Only read requests have none.
     if (message.term == 0) != is_read_request {
         return Err(Refused::Field);
     }
@@ -181,7 +181,7 @@ pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> R
                 return Err(Refused::Field);
             }
             // raft-rs would forward it to the leader with `from` as its sender, and the leader would refuse it. A
-            // leader without a vote may have been replaced without knowing it (rule M2).
+            // leader that is no longer a voter may have been replaced without knowing it (rule M2).
             if raft.state != StateRole::Leader || !raft.prs().conf().voters().contains(raft.id) {
                 return Err(Refused::NotLeader);
             }

@@ -163,8 +163,9 @@ impl Applier {
         })
     }
 
-    /// Carries out an accepted command about groups. Returns the id of the group that it creates or removes (0 if there
-    /// is none, or there are too many groups), and the changed groups. `voters` are those of the first group.
+    /// Carries out an accepted command about groups. Returns the id of the group that the command creates, finds or
+    /// removes, and the changed groups. The id is 0 for other commands, for the removal of an unknown name, and if
+    /// there are too many groups. `voters` are those of the first group.
     pub fn apply_group(
         &mut self,
         index: u64,

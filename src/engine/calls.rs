@@ -155,7 +155,8 @@ impl Calls {
         numbered.min(rare).min(self.application.next_deadline_ns)
     }
 
-    /// Whether calls are pending, not counting this number of proposals, transfers of leadership, and waits for locks.
+    /// Whether more than `proposals` proposals, or any other calls, are pending. Transfers of leadership and waits for
+    /// locks do not count.
     pub fn are_pending_beside(&self, proposals: usize) -> bool {
         let rare = [self.snapshots.is_empty(), self.changes.is_empty(), self.application.is_empty()];
         self.proposals.len() > proposals || !self.reads.is_empty() || rare.contains(&false)

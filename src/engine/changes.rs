@@ -11,7 +11,7 @@ use raft::ProgressTracker;
 use super::command::{Command, Header};
 use super::NodeId;
 
-/// The most changes that a leader holds. It refuses more, and their origins try again.
+/// The most changes that a leader holds. It refuses further changes, and their origins try again.
 const HELD_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -154,7 +154,7 @@ impl Changes {
         learner: NodeId,
         last_index: u64,
     ) -> Result<(), String> {
-        let Some(progress) = progress.get(learner) else { return Err(format!("node {learner} is no member")) };
+        let Some(progress) = progress.get(learner) else { return Err(format!("node {learner} is not a member")) };
         if !progress.recent_active {
             self.rounds.remove(&learner);
             return Err(format!("node {learner} does not answer: is it running, and can the leader reach it?"));

@@ -1,6 +1,6 @@
 //! When a leader sends a new commit index to its followers.
 //!
-//! raft-rs would send it at once, in a message of its own to each peer. The next entries carry it as well, and without
+//! raft-rs would send it at once, in a separate message to each peer. The next entries carry it as well, and without
 //! the extra message the latency of a single proposal falls by a fifth. So the leader waits a little for the next
 //! entries, unless a command of another node is committed: that node's call ends only when it applies the command.
 //! Answers to reads carry the index, too. A late commit index only delays followers.
@@ -27,7 +27,7 @@ pub struct CommitBroadcast {
 }
 
 impl CommitBroadcast {
-    /// Leader `id` has sent nothing yet.
+    /// The state of the leader `id`, which has sent no commit index yet.
     pub fn new(id: NodeId) -> Self {
         Self { id, sent: INVALID_INDEX, forwarded: None, due_ns: u64::MAX }
     }
@@ -47,7 +47,7 @@ impl CommitBroadcast {
         self.forwarded = Some(first..=*entries.end());
     }
 
-    /// Followers wait for the commit index: sends it with the next [`Self::work`].
+    /// Makes the next [`Self::work`] send the commit index, because followers wait for it.
     pub fn expedite(&mut self) {
         self.due_ns = 0;
     }

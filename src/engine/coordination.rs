@@ -64,7 +64,7 @@ pub enum CoordinationAction {
         is_replicated: bool,
         /// The tick counts as done at once.
         is_done: bool,
-        /// How long the last tick is remembered after the name's last claim; 0 for ever, as in older builds.
+        /// How long the last tick is remembered after the name's last claim. 0 means for ever, as in older builds.
         keep_ns: u64,
     },
     /// The work of a tick is done.
@@ -102,7 +102,7 @@ pub enum ClaimAnswer {
     Holders(Vec<Holder>),
     /// A client's new session ([`super::clients`]); 0 if there are too many.
     Session(NodeId),
-    /// A group ([`super::group_table`]); 0 if there are too many.
+    /// A group ([`super::group_table`]); 0 if there are too many, or if the command concerns no single group.
     Group(GroupId),
     /// The last tick, after this action.
     Tick {
@@ -175,7 +175,7 @@ pub enum CoordinationEvent {
 pub struct Coordination {
     names: BTreeMap<String, Name>,
     owners: BTreeMap<NodeId, Owner>,
-    /// Owners by the replicated time at which their first claim expires.
+    /// Owners by the replicated time at which the next of their claims expires.
     lapsing: BTreeSet<(u64, NodeId)>,
     /// Names without claims by the replicated time at which their tick is dropped.
     fading: BTreeSet<(u64, String)>,
@@ -187,8 +187,8 @@ struct Name {
     /// Claims that wait, by the index of their entry.
     line: BTreeMap<u64, WaitingClaim>,
     tick: Option<Tick>,
-    /// How long its tick is remembered after the last claim; 0 for ever. Replicas of an older build keep it for ever,
-    /// but the next tick of the name is later than any before, so all replicas agree again from there on.
+    /// How long its tick is remembered after the last claim. 0 means for ever. Replicas of an older build keep it for
+    /// ever, but the next tick of the name is later than any before, so all replicas agree again from there on.
     keep_ns: u64,
     /// Replicated time at which the name is dropped; 0 while it has claims, or if it is kept for ever.
     fades_ns: u64,
@@ -246,7 +246,7 @@ impl Owner {
         Some(claim)
     }
 
-    /// Replicated time at which the owner's first claim expires.
+    /// Replicated time at which the next of the owner's claims expires.
     fn lapses_ns(&self) -> u64 {
         self.ttls.first_key_value().map_or(u64::MAX, |(ttl_ns, _)| self.renewed_ns.saturating_add(*ttl_ns))
     }
@@ -296,7 +296,7 @@ impl Coordination {
     /// Ends all claims of `owner`, which will not return.
     pub fn leave(&mut self, position: LogPosition, owner: NodeId) -> Vec<CoordinationEvent> {
         let mut changes = Changes::default();
-        // First, so that no claim that expires now gets this entry's token (rule M4).
+        // Expired claims end first, so that none of them becomes a holder with this entry's token (rule M4).
         self.lapse(position, &mut changes);
         self.remove_all(owner, u64::MAX, &mut changes);
         self.move_up(position, &mut changes);
@@ -511,8 +511,8 @@ impl Coordination {
         changes.touched.insert(name);
     }
 
-    /// Lets the first waiting claims hold their names where there is room. This is the last step of applying an entry,
-    /// so no holder gets a token that another one has had (rule M4).
+    /// Lets the first waiting claims hold their names where there is room. This runs after expired and released claims
+    /// have ended, so that none of them gets the token of the holder that follows it (rule M4).
     fn move_up(&mut self, position: LogPosition, changes: &mut Changes) {
         for key in std::mem::take(&mut changes.touched) {
             let Some(name) = self.names.get_mut(&key) else { continue };

@@ -84,7 +84,8 @@ struct Peers {
 /// One node's part in one Raft group.
 ///
 /// Its methods are of three kinds. `handle_*` take in events and calls of the application; they are cheap and return no
-/// effects. [`Engine::poll`] does the work. The node must call it after them, before it sleeps. The rest are queries.
+/// effects. [`Engine::poll`] does the work. The node must call `poll` after any `handle_*`, before it sleeps. The rest
+/// are queries.
 pub struct Engine {
     id: NodeId,
     settings: EngineSettings,
@@ -408,7 +409,7 @@ impl Engine {
         self.elections.succession.due_ns().min(leaders)
     }
 
-    /// Why the log could not be read, if that is what made raft-rs panic.
+    /// Takes the error with which raft-rs has failed to read the log, if any. Such an error can make raft-rs panic.
     pub fn take_read_failure(&self) -> Option<StorageError> {
         self.raw.store().take_failure()
     }

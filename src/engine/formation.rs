@@ -230,7 +230,7 @@ impl Formation {
         members.iter().map(|(id, address)| format!("{id}={address}")).collect::<Vec<_>>().join(", ")
     }
 
-    /// The report for peers. It lacks the members' metadata, with which it could be longer than a handshake may be.
+    /// The report for peers. It omits the members' metadata, which could exceed the size limit of a handshake.
     pub fn report(&self) -> Report {
         let is_formed = matches!(self.stage, FormationStage::Formed(_));
         Report {
@@ -354,7 +354,8 @@ impl Formation {
         if theirs.recoveries() == ours.recoveries() && theirs.retired.contains(me) {
             return Err(Mismatch::Removed(me));
         }
-        // The peer may be behind, and not know this node yet. A removed peer must get the error all the same.
+        // The peer may be behind, and not know this node yet. A removed peer passes here too, so that `check_peer`
+        // reports its removal.
         let lags = theirs.version < ours.version || theirs.recoveries() < ours.recoveries();
         match lags && (ours.members.contains_key(&peer) || ours.retired.contains(peer)) {
             true => Ok(()),

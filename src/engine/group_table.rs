@@ -1,7 +1,7 @@
 //! The table of groups: which Raft groups there are besides the first one, and on which members. It is part of the first
 //! group's replicated state, so all nodes agree on it, and a group is created and removed exactly once.
 //!
-//! The *hosts* of a group are the members that the table assigns a replica of it to.
+//! The *hosts* of a group are the members that, according to the table, should have a replica of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

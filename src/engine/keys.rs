@@ -28,7 +28,8 @@ pub struct Keys {
 }
 
 /// Keys that came one after the other, with lifetimes that differ by less than a factor of two. A part is dropped as a
-/// whole, so no key keeps others for much longer than their own lifetime.
+/// whole, when its last key expires. Grouping by lifetime keeps a long-lived key from holding short-lived ones in
+/// memory. Expired keys still stay for as long as their part gets new keys, and one lifetime after that.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Part {
     kind: u32,

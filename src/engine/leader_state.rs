@@ -20,7 +20,7 @@ pub struct LeaderState {
     pub changes: Changes,
     /// Sends the commit index to the followers.
     pub broadcast: CommitBroadcast,
-    /// The index of the last command about groups that was appended.
+    /// The last index of the newest appended batch that contains a command about groups.
     pub last_group_index: u64,
 }
 

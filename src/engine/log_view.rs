@@ -44,8 +44,8 @@ pub struct LogView {
     pub cache: EntryCache,
     /// The snapshot for followers that need entries which were compacted, with its voters and learners.
     pub snapshot: Option<(SnapshotName, ConfState)>,
-    /// Whether a new member gets the snapshot even if the log still has all entries. The member's program may not know
-    /// the commands from before the snapshot any more.
+    /// Whether a new member gets the snapshot even if the log still has all entries. The member may run a newer version
+    /// of the application, which can no longer apply the commands from before the snapshot.
     pub begins_with_snapshot: bool,
     /// A follower needs a newer snapshot.
     pub snapshot_wanted: Cell<bool>,
@@ -201,7 +201,7 @@ impl Storage for LogView {
         let is_member = |conf: &ConfState| {
             conf.voters.contains(&to) || conf.learners.contains(&to) || conf.voters_outgoing.contains(&to)
         };
-        // A receiver refuses a snapshot in which it is no member (raft-rs #472).
+        // A receiver refuses a snapshot in which it is not a member (raft-rs #472).
         let fits = self.snapshot.as_ref().filter(|(name, conf)| name.index >= request_index && is_member(conf));
         let Some((name, conf_state)) = fits else {
             self.snapshot_wanted.set(true);

@@ -446,7 +446,7 @@ impl Membership {
                     return never(format!("node {id} cannot be added and removed in one change"));
                 }
                 if plan.members.get_mut(id).is_some_and(|member| std::mem::take(&mut member.is_former)) {
-                    // It is no voter or learner. `settle` removes it.
+                    // A former member is neither a voter nor a learner, so raft-rs gets no change. `settle` removes it.
                     plan.is_noop = false;
                     return Ok(*id);
                 }
@@ -605,7 +605,7 @@ impl Membership {
         use super::core::fold;
         let text = |digest, text: &str| text.bytes().fold(digest, |digest, byte| fold(digest, u64::from(byte)));
         let mut digest = fold(self.incarnation, self.version.wrapping_add(self.placement << 32));
-        // Without identities: those of the founders are not in the log.
+        // The members count only after their first change, because the founders' identities are not in the log.
         for (id, member) in self.members.iter().filter(|_| self.version > BOOTSTRAP.0) {
             digest = fold(fold(fold(digest, *id), member.identity as u64), (member.identity >> 64) as u64);
             digest = text(fold(digest, member.leaves_since + u64::from(member.is_former)), &member.address);

@@ -128,7 +128,7 @@ pub enum Effect {
     },
     /// The members have changed. [`Engine::membership`] returns them.
     Membership,
-    /// These groups were created or removed. [`Engine::groups`] returns all that exist.
+    /// These groups were created, removed or moved to other members. [`Engine::groups`] returns all that exist.
     Groups(Vec<GroupId>),
     /// The term or the leader has changed, or this node has become able to act as leader.
     Leadership(Leadership),
@@ -169,9 +169,10 @@ pub enum CallEnd {
     Failed(Failure),
     /// This is the read index of a barrier. The call ends once the application has applied it.
     Barrier(u64),
-    /// A snapshot of this index is durable, the log is compacted up to it, and a restart begins with it.
+    /// A snapshot of this index is durable, and a restart begins with it. The log is compacted up to it, except for the
+    /// last entries, which stay for followers.
     Snapshot(u64),
-    /// The leadership was transferred to this node.
+    /// The leadership was transferred to the node with this id.
     Transferred(NodeId),
     /// The changes of the members have taken effect, or there was nothing to change.
     Changed {
@@ -180,7 +181,8 @@ pub enum CallEnd {
         /// The ids of the changed members, in the order of the changes.
         ids: Vec<NodeId>,
     },
-    /// The answer to a call about a lock or a timer. The call ends once the application has applied `index`.
+    /// The answer to a call about a lock, a timer, a client's session or a group. The call ends once the application
+    /// has applied `index`.
     Answered {
         /// The index of the state that the answer describes.
         index: u64,
@@ -210,8 +212,8 @@ pub enum RetryAdvice {
     Later,
     /// When the leader has room again, and sends [`RetryAdvice::Now`].
     WhenRoom,
-    /// Now: the leader has room again for commands that it refused with [`RetryAdvice::WhenRoom`]. This refuses no
-    /// command.
+    /// Now: the leader has room again for commands that it refused with [`RetryAdvice::WhenRoom`]. A [`Rejection`] with
+    /// this advice lists no commands.
     Now,
     /// Never: the leader refuses the command for good, because it is too long, for example.
     Never,
@@ -251,7 +253,8 @@ pub enum Failure {
         /// Why.
         reason: String,
     },
-    /// The proposal was refused before it entered the log: it will never be committed.
+    /// The proposal never takes effect. It was refused before it entered the log, or all replicas refuse it when they
+    /// apply its entry.
     Refused {
         /// Why, with what to do.
         reason: String,

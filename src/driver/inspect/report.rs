@@ -84,13 +84,13 @@ pub struct LogReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "python", derive(pyo3::IntoPyObject))]
 pub struct EntryCounts {
-    /// Commands for the application's state machine.
+    /// Commands for the application's state machine and its replicated objects.
     pub application: u64,
     /// Empty entries, with which new leaders begin their terms.
     pub no_op: u64,
     /// Changes of the members.
     pub membership: u64,
-    /// Commands about locks, timers, clients' sessions and the replicated time.
+    /// Commands about locks, timers, clients' sessions, groups and the replicated time.
     pub coordination: u64,
     /// Entries of a kind that this build does not know.
     pub unknown: u64,

@@ -1,5 +1,5 @@
 //! Answers the requests of operators' tools, such as `aioraft transfer`. The driver makes the same engine calls for a
-//! tool as for the application, but with tokens of its own.
+//! tool as for the application, but with separate tokens ([`DRIVER_TOKEN`]).
 
 mod backup;
 mod groups;
@@ -127,10 +127,10 @@ impl Driver {
         let reason = changes.iter().find_map(|change| match change {
             // Only `aioraft recover` makes this change, in a data directory that no node has open.
             Change::Recover(_) => {
-                Some("a running cluster is not recovered: stop this node, and call `aioraft recover`")
+                Some("a running cluster cannot be recovered: stop this node, and call `aioraft recover`")
             }
             Change::Withdraw(_) | Change::Follow(_) => {
-                Some("only nodes make this change, and only in other groups than the first one")
+                Some("only nodes make this change, and only in groups other than the first one")
             }
             _ => None,
         });
@@ -170,8 +170,9 @@ impl Driver {
         }
     }
 
-    /// Returns the command that takes a lock from the holder with this fencing token. Nodes of older versions can apply
-    /// it too: a node releases its own claim, and a client loses its session with all its locks.
+    /// Returns the command that takes a lock from the holder with this fencing token. It is an ordinary command, so
+    /// nodes of older versions can apply it too. If the holder is a node, that node must propose the release of its
+    /// claim. If the holder is a client, the command closes its session, which releases all its locks.
     ///
     /// Refuses if the lock has been held for less than its time to live. The holder detects a loss by watching its
     /// claim, and begins to watch only at its first renewal, after a third of the time to live (rule L1).
@@ -211,7 +212,7 @@ impl Driver {
             ));
         }
         let leader_address = self.node.address_of(owner, &self.network);
-        let reason = format!("node {owner} holds {name:?}, and only it can let go: ask it at {leader_address}");
+        let reason = format!("node {owner} holds {name:?}, and only it can release it: ask at {leader_address}");
         Err(Problem { leader: owner, leader_address, ..Problem::new(ProblemKind::NotLeader, reason) })
     }
 
@@ -230,7 +231,7 @@ impl Driver {
         }
         let identity = <[u8; 16]>::try_from(join.identity.as_slice()).map_or(0, Identity::from_be_bytes);
         if identity == 0 || join.name.is_empty() || join.address.is_empty() {
-            let reason = "a node that joins says its name, its address and the identity of its data directory";
+            let reason = "a joining node must send its name, its address and the identity of its data directory";
             return Err(Problem::new(ProblemKind::Refused, reason));
         }
         let runs = |id| id == self.id || self.network.connected(id);
@@ -298,7 +299,7 @@ impl Driver {
             CallEnd::Answered { .. } => Ok(Answer::Released(())),
             CallEnd::Failed(failure) => Err(problem(failure)),
         };
-        // Without a caller, the tool has disconnected.
+        // There is no caller if the tool has disconnected.
         if let Some(caller) = self.admin_calls.end(token) {
             self.answer(caller, answer);
         }
@@ -436,7 +437,7 @@ fn problem(failure: Failure) -> Problem {
         Failure::TimedOutUnsent { reason } => (ProblemKind::TimedOut, format!("it was not done in time: {reason}")),
         Failure::TimedOut => {
             let reason =
-                "its time passed while it was under way, so it may be done, now or later: look before you try again";
+                "the deadline passed, but the request may take effect, now or later: look before you try again";
             (ProblemKind::Unknown, reason.into())
         }
         Failure::ChangeTimedOut { reason } => {

@@ -60,7 +60,8 @@ impl DataDir {
         let (store, in_use) = (self.snapshots.clone(), Arc::clone(&self.in_use));
         while self.removals.try_join_next().is_some() {}
         if in_use.newest.lock().replace(but).is_some() {
-            // A thread that has not begun will take this list. Thousands of groups can take snapshots at the same time.
+            // A thread that has not begun yet will take this list. One thread for each call would be too many:
+            // thousands of groups can take snapshots at the same time.
             return;
         }
         self.removals.spawn_blocking(move || {

@@ -106,9 +106,9 @@ impl NewGroup {
     }
 }
 
-/// Returns the index and the term at which the new cluster begins. Both are derived from the date, and grow faster than
-/// in any cluster. So no earlier cluster with this state can have reached them. `None` if they are too high for fencing
-/// tokens.
+/// Returns the index and the term at which the new cluster begins. Both are derived from the date. No earlier cluster
+/// with this state has reached them, unless it has averaged more than 61,000 entries or one term a second since it
+/// began. `None` if they are too high for fencing tokens.
 pub(super) fn beyond(index: u64, term: u64, wall_ns: u64) -> Result<Option<(u64, u64)>, RestoreError> {
     let wall_s = wall_ns / 1_000_000_000;
     if !(EPOCH_S..LATEST_S).contains(&wall_s) {
@@ -125,8 +125,8 @@ pub(super) fn begin_anew(meta: Meta, id: NodeId, identity: Identity, index: u64)
     let Meta { timestamp_ns, mut coordination, keys, membership, .. } = meta;
     let recoveries = membership.recoveries().saturating_add(LOST_RECOVERIES);
     let position = LogPosition { index, timestamp_ns, recoveries };
-    // When a holder leaves, the next one in line gets the lock. So the loop runs until no holder is left. The ticks of
-    // timers stay, because each is claimed only once (rule L2).
+    // When a holder's claims end, the next waiting claim gets the lock. So the loop runs until no holder is left. The
+    // ticks of timers stay, because each is claimed only once (rule L2).
     while let Some(held) = coordination.held(1, None).pop() {
         coordination.leave(position, held.holder.owner);
     }

@@ -114,7 +114,7 @@ impl Engine {
             Verdict::Ended => Failure::Refused { reason: "the client's session has ended".into() },
             Verdict::Crowded => Failure::Refused {
                 reason: format!(
-                    "the cluster remembers {KEYS_MAX} keys already (keys), and takes no command with another one: propose without \
+                    "the cluster remembers {KEYS_MAX} keys already (keys), and takes no command with a new key: propose without \
                      a key, or lower Config.key_lifetime"
                 ),
             },

@@ -59,7 +59,7 @@ impl Engine {
         if self.cannot_campaign() {
             return;
         }
-        // raft-rs would let a learner campaign.
+        // `promotable` excludes learners, which raft-rs would let campaign.
         if self.elections.first_election_ticks > 0 && raft.leader_id == raft::INVALID_ID && raft.promotable() {
             self.elections.first_election_ticks -= 1;
             // Peers that had not formed the cluster yet ignored the last request. A candidate that has won the pre-vote
@@ -137,7 +137,7 @@ impl Engine {
             let earlier = voters.iter().filter(|id| self.peers.routes.contains(id) && is_earlier(id)).count();
             self.elections.succession.begin(earlier as u64);
             if let Some(request) = self.elections.refused.take() {
-                // If this node refuses again, nothing has changed.
+                // An error only means that the request is refused again.
                 let _ = self.handle_message(request.from, *request);
             }
         }
@@ -200,7 +200,8 @@ impl Engine {
         }
     }
 
-    /// A leader without a vote stops leading, and asks the voter with the longest log to campaign at once (rule M2).
+    /// A leader that is no longer a voter stops leading, and asks the voter with the longest log to campaign at once
+    /// (rule M2).
     pub(super) fn step_down(&mut self) {
         let raft = &mut self.raw.raft;
         let term = raft.term;

@@ -45,7 +45,7 @@ impl Engine {
         self.raw.report_snapshot(to, status);
     }
 
-    /// Whether the application supports snapshots.
+    /// Sets whether the application supports snapshots.
     pub fn set_snapshots_possible(&mut self, is_possible: bool) {
         self.snapshots.policy.possible = is_possible;
     }
@@ -164,8 +164,8 @@ impl Engine {
         Ok(name)
     }
 
-    /// The disk is almost full. When all committed entries are applied, the engine takes a snapshot and removes the log
-    /// before it.
+    /// The disk is almost full, or the log is much too long. When all committed entries are applied, the engine takes a
+    /// snapshot and removes the log before it.
     pub fn handle_shortage(&mut self) {
         self.snapshots.has_shortage = true;
     }

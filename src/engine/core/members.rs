@@ -46,7 +46,8 @@ impl Engine {
         }
     }
 
-    /// Adding a member again replaces its metadata. If the call has none, this returns it with the present ones.
+    /// Adding a member again replaces its metadata. So if `change` adds a known member and has no metadata, returns it
+    /// with the member's current metadata.
     fn keeping_metadata(&self, change: &Change) -> Change {
         let mut change = change.clone();
         if let Change::AddLearner { id, member } = &mut change {
@@ -128,7 +129,7 @@ impl Engine {
     }
 
     /// If this leader holds a change that removes members: the change that must come first, and whether it is guarded.
-    /// It makes these members leave all other groups (rule G2).
+    /// That first change makes these members leave all other groups (rule G2).
     pub fn change_before_removal(&self) -> Option<(Vec<Change>, bool)> {
         let (leading, state) = (self.leading.as_ref()?, &self.applier.state);
         if state.groups.is_empty() {
@@ -169,7 +170,7 @@ impl Engine {
         if !conf.voters_outgoing.is_empty() {
             return self.leave_joint(leading, &conf);
         }
-        // A leader without a vote transfers leadership, even if no change waits (rule M2).
+        // A leader that is no longer a voter transfers leadership, even if no change waits (rule M2).
         let has_vote = conf.voters.contains(&self.id);
         let voters = if has_vote { BTreeSet::new() } else { conf.voters.iter().copied().collect() };
         self.transfers.transfer_away(voters, &self.calls.transfers);

@@ -139,7 +139,8 @@ impl Engine {
             return self.refuse_until_room(leading, &forwarded, reason);
         }
         let mut uncommitted = self.raw.raft.uncommitted_size() as u64;
-        // The leader takes what fits. If it refused everything, two followers could block each other for ever.
+        // The leader takes what fits. If it refused the whole batch, two followers whose commands together exceed the
+        // limit could be refused for ever.
         let full_at = forwarded.iter().position(|command| {
             let before = uncommitted;
             uncommitted += command.as_bytes().len() as u64;

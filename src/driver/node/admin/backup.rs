@@ -9,8 +9,8 @@ use crate::engine::{GroupId, Reader, Token, FIRST_GROUP};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName};
 use crate::transport::admin::messages::{Answer, GroupBackup, GroupFile, GroupPiece, Problem, ProblemKind};
 
-/// How many snapshots of other groups stay open for each connection. A tool requests only a few ahead, and no more
-/// while it reads a long snapshot to its end.
+/// How many snapshots of other groups stay open for each connection. A tool requests only a few snapshots ahead, and no
+/// further ones while it downloads a long snapshot. So the file that it reads stays open.
 const GROUP_FILES_MAX: usize = 16;
 
 /// Tools that are taking a backup.
@@ -80,8 +80,8 @@ impl Driver {
         }
     }
 
-    /// Returns whether the group exists. Fails if this node cannot take a snapshot of it, so that the tool asks another
-    /// member.
+    /// Returns whether the group exists. Fails if this node cannot take a snapshot of the group, so that the tool asks
+    /// another member.
     fn check_copy(&self, group: GroupId) -> Result<bool, Problem> {
         let (me, engine) = (self.id, &self.node.replica.engine);
         let refused = |reason| Err(Problem::new(ProblemKind::Refused, reason));
@@ -89,7 +89,7 @@ impl Driver {
             Some(_) if self.groups.has_application(group) => Ok(true),
             Some(info) if !info.is_on(me) => refused(format!("node {me} has no copy of it")),
             Some(info) => refused(format!(
-                "no program uses it on node {me}: try again if that has just started, or call groups({:?}, ...) there",
+                "no program uses it on node {me}: try again if the node is starting, or call groups({:?}, ...) there",
                 info.kind
             )),
             // The id of a group is the index of the entry that has created it (rule G1).
