@@ -165,8 +165,6 @@ impl Connection {
             reader.buffer.make_room(READ_BYTES_MIN);
             match reader.read().await {
                 Ok(ReadOutcome::Nothing) => break "the peer closed the connection".into(),
-                // While this node closes, only the end of the stream matters.
-                Ok(_) if peers.is_closing() => reader.buffer.bytes.clear(),
                 Ok(outcome) => {
                     if let Err(end) = reader.handle_frames(&peers) {
                         break end;
@@ -251,6 +249,10 @@ impl Reader {
         let (connection, limit) = (&self.connection, peers.options.frame_bytes_max);
         let refuse = |error: WireError| connection.refuse(&error, peers);
         while let Some((header, body)) = self.buffer.next_frame(self.version, limit).map_err(refuse)? {
+            // A closing node waits only for the end of the stream, or for the Goodbye of a peer that closes too.
+            if peers.is_closing() && header.kind != FrameKind::Goodbye {
+                continue;
+            }
             if let Some(end) = connection.handle_frame(header, body, peers).map_err(refuse)? {
                 return Err(end);
             }

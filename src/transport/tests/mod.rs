@@ -796,6 +796,18 @@ fn a_peer_that_closes_in_order_is_known_to_have_done_so() {
     });
 }
 
+#[test]
+fn peers_that_close_at_the_same_time_do_not_wait_for_each_other() {
+    run(async {
+        let (mut one, mut two) = (Start::new(1).node(), Start::new(2).node());
+        one.network.set_peer(2, &two.address());
+        one.up(2).await;
+        two.up(1).await;
+        assert!(one.send(2, 9, 100) && two.send(1, 9, 100));
+        soon("both ends", async { tokio::join!(one.network.disconnect(), two.network.disconnect()) }).await;
+    });
+}
+
 #[derive(Default)]
 struct Names {
     known: RefCell<HashMap<String, SocketAddr>>,
