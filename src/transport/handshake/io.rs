@@ -208,7 +208,8 @@ fn check_certificate(stream: &MaybeTlsStream, hello: &Hello, peers: &Peers) -> R
     rights.check(hello.role, &owner).map_err(|refusal| match stream.certificate() {
         Some(_) => refusal,
         None => {
-            let reason = format!("node {} takes only clients without a certificate: give cert= and key=", peers.me);
+            let reason =
+                format!("at node {}, only clients may connect without a certificate: give cert= and key=", peers.me);
             Refusal::new(RefusalCode::Certificate, reason)
         }
     })?;

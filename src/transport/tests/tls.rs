@@ -213,7 +213,7 @@ fn operators_need_a_certificate_of_their_own() {
 
         let open = start(4, Files { anonymous: Rights::READ_ONLY, ..authority.files(4) }).node();
         let refused = ask(open.address(), Files { cert: None, key: None, ..authority.files(9) }).await;
-        let expected = "node 4 takes only clients without a certificate";
+        let expected = "at node 4, only clients may connect without a certificate";
         assert!(
             matches!(&refused, Err(CallError::TurnedAway(refusal)) if refusal.reason.contains(expected)),
             "{refused:?}"
