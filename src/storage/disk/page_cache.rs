@@ -45,7 +45,8 @@ pub(super) fn drop_written(path: &Path) {
 #[cfg(target_vendor = "apple")]
 pub(super) fn drop_written(_: &Path) {}
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
