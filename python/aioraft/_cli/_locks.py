@@ -13,6 +13,7 @@ import json
 import os
 import signal
 import sys
+import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, NoReturn, Protocol, TypedDict, cast
 
@@ -102,7 +103,7 @@ def _default_note(program: str) -> str:
 def _run_holding(kind: str, arguments: argparse.Namespace) -> int:
     need("msgspec")
     config = Config(tls=tls_of(arguments))
-    under = Under(arguments.argv)  # it forks, so there must be no other threads yet
+    under = Under(arguments.argv, arguments.ttl * _GRACE_OF_TTL)  # it forks: there must be no other threads yet
     try:
         return asyncio.run(_hold(kind, arguments, config, under))
     finally:
@@ -174,7 +175,7 @@ async def _work(kind: str, arguments: argparse.Namespace, config: Config, under:
             try:
                 return await under.wait()
             except asyncio.CancelledError:
-                await under.end(arguments.ttl * _GRACE_OF_TTL)
+                await under.end()
                 raise
 
 
@@ -206,7 +207,9 @@ class Under:
     everything that a script has started ends with it.
     """
 
-    def __init__(self, command: list[str]) -> None:
+    def __init__(self, command: list[str], grace: float) -> None:
+        """`grace` is the seconds between SIGTERM and SIGKILL, when the command has to end."""
+        self._grace = grace
         self._has_group = not sys.stdin.isatty()
         reading, self._writing = os.pipe()
         self._pid = os.fork()
@@ -217,7 +220,7 @@ class Under:
         if self._has_group:  # parent and child both create the group, since either may run first
             with contextlib.suppress(PermissionError):
                 os.setpgid(self._pid, self._pid)
-        self._guard = OrphanGuard(self._pid, not_kept=self._writing) if needs_guard else None
+        self._guard = OrphanGuard(-self._pid if self._has_group else self._pid, grace, not_kept=self._writing)
         self._ended = watch(self._pid)
         self.has_begun = False
         """Whether `begin` was called."""
@@ -242,11 +245,11 @@ class Under:
                 loop.remove_reader(self._ended)
         return self._reap()
 
-    async def end(self, seconds: float) -> None:
-        """Ask the command to end, and kill it after `seconds`."""
+    async def end(self) -> None:
+        """Ask the command to end, and kill it after the time of grace."""
         self.send(signal.SIGTERM)
         try:
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout(self._grace):
                 await self.wait()
         except TimeoutError:
             pass
@@ -273,8 +276,7 @@ class Under:
         if not self.has_begun:
             os.close(self._writing)
             self._reap()
-        if self._guard is not None:
-            self._guard.close()
+        self._guard.close()
         self._ended.close()
 
     def _reap(self) -> int:
@@ -291,7 +293,7 @@ def _become(command: list[str], reading: int, *, has_group: bool) -> NoReturn:
     try:
         if has_group:
             os.setpgid(0, 0)
-        end_with_parent()  # also if the parent is killed
+        end_with_parent()  # in case the guard is killed together with the parent
         environment = b""
         while part := os.read(reading, 4096):
             environment += part
@@ -309,10 +311,10 @@ def _become(command: list[str], reading: int, *, has_group: bool) -> NoReturn:
 
 # How a process learns of the end of another one, on Linux and on macOS
 
-needs_guard = sys.platform != "linux"
-"""Whether an `OrphanGuard` is needed, because `end_with_parent` does nothing here."""
-
 _PR_SET_PDEATHSIG = 1
+
+_GUARD_POLL_S = 0.02
+"""How often an `OrphanGuard` checks whether the command has ended: only a parent can wait for that."""
 
 
 class ExitWatch(Protocol):
@@ -343,25 +345,26 @@ else:
 
 
 def end_with_parent() -> None:
-    """Have this process get SIGTERM when its parent ends, however that ends."""
-    if not needs_guard:
+    """On Linux, have this process get SIGTERM when its parent ends, however that ends."""
+    if sys.platform == "linux":
         import ctypes  # no other command needs it
 
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
 class OrphanGuard:
-    """A process that sends SIGTERM to the process `guarded` if their parent ends without having called `close`.
+    """A process that ends the command if their parent ends without having called `close`.
 
+    It sends SIGTERM to `guarded`, a process id or a negated process group id, and SIGKILL after `grace` seconds.
     Create it while the parent has only one thread.
     """
 
-    def __init__(self, guarded: int, *, not_kept: int) -> None:
+    def __init__(self, guarded: int, grace: float, *, not_kept: int) -> None:
         """`not_kept` is the writing end of a pipe whose reader waits for EOF, so the guard closes its copy."""
         reading, self._writing = os.pipe()
         self._pid = os.fork()
         if self._pid == 0:
-            _stand_guard(guarded, reading, (self._writing, not_kept))
+            _stand_guard(guarded, grace, reading, (self._writing, not_kept))
         os.close(reading)
 
     def close(self) -> None:
@@ -371,7 +374,7 @@ class OrphanGuard:
         os.close(self._writing)
 
 
-def _stand_guard(guarded: int, reading: int, not_kept: tuple[int, ...]) -> None:
+def _stand_guard(guarded: int, grace: float, reading: int, not_kept: tuple[int, ...]) -> None:
     try:
         os.setpgid(0, 0)  # Ctrl-C in the terminal must not end the guard
         for descriptor in not_kept:
@@ -381,6 +384,11 @@ def _stand_guard(guarded: int, reading: int, not_kept: tuple[int, ...]) -> None:
             os.dup2(nothing, descriptor)
         os.read(reading, 1)  # nothing is ever written: this returns when the pipe is closed
         os.kill(guarded, signal.SIGTERM)
+        deadline = time.monotonic() + grace
+        while time.monotonic() < deadline:
+            time.sleep(_GUARD_POLL_S)
+            os.kill(guarded, 0)  # raises once the command has ended, before another process can get its id
+        os.kill(guarded, signal.SIGKILL)
     finally:
         os._exit(0)
 

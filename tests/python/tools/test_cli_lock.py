@@ -142,20 +142,31 @@ async def test_the_command_and_all_that_it_has_started_end_when_the_lock_is_lost
                     await asyncio.sleep(0.01)
 
 
-# As it is on macOS: Linux ends the command by itself.
-WITH_GUARD = "import aioraft._cli._locks; aioraft._cli._locks.needs_guard = True; aioraft._cli.run()"
+WITHOUT_GUARD = (
+    "import aioraft._cli._locks as m, aioraft; m._stand_guard = lambda *_: m.os._exit(0); aioraft._cli.run()"
+)
+"""As if the guard was killed as well."""
 
 
-@pytest.mark.parametrize("program", [("-m", "aioraft"), ("-c", WITH_GUARD)], ids=["by-linux", "by-a-guard"])
+@pytest.mark.parametrize(
+    ("program", "script"),
+    [
+        pytest.param(
+            ("-c", WITHOUT_GUARD),
+            "echo $$; exec sleep 1000",
+            id="by-linux",
+            marks=pytest.mark.skipif(sys.platform != "linux", reason="only Linux signals the end of a parent"),
+        ),
+        pytest.param(("-m", "aioraft"), "trap '' TERM; sleep 1000 >/dev/null 2>&1 & echo $!; wait", id="by-a-guard"),
+    ],
+)
 async def test_the_command_ends_when_what_holds_the_lock_is_killed(
-    raft_cluster: RaftCluster, program: tuple[str, ...]
+    raft_cluster: RaftCluster, program: tuple[str, ...], script: str
 ) -> None:
     briefly = ("--ttl", "2")
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
-        async with running(
-            *under(node, "sh", "-c", "echo $$; exec sleep 1000", options=briefly), program=program
-        ) as process:
+        async with running(*under(node, "sh", "-c", script, options=briefly), program=program) as process:
             assert process.stdout is not None
             started = int(await process.stdout.readline())
             process.kill()
