@@ -27,7 +27,7 @@ const CAPACITY: usize = 1_000;
 const REFRESH: Duration = Duration::from_millis(100);
 
 /// Loggers whose levels are read. All other loggers use the level of the last one.
-const SUBSYSTEMS: [&str; 6] = ["driver", "engine", "raft", "storage", "transport", "aioraft"];
+const SUBSYSTEMS: [&str; 7] = ["client", "driver", "engine", "raft", "storage", "transport", "aioraft"];
 
 /// Records that the event loop has not handled yet.
 pub struct LogQueue {

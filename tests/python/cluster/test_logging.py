@@ -30,6 +30,16 @@ async def test_records_of_driver_and_raft_have_fields(caplog: pytest.LogCaptureF
     assert any("became leader" in record.getMessage() and vars(record)["aioraft"] for record in raft), fields
 
 
+@pytest.mark.asyncio
+@pytest.mark.parametrize("name", ["aioraft.client", "aioraft.driver", "aioraft.raft"])
+async def test_one_logger_can_have_a_lower_level_than_the_others(caplog: pytest.LogCaptureFixture, name: str) -> None:
+    caplog.set_level(logging.WARNING, logger="aioraft")
+    caplog.set_level(logging.DEBUG, logger=name)
+    async with Cluster(1, Adder) as cluster, cluster.connect() as client:
+        await client.propose(b"1")
+    assert {record.name for record in caplog.records if record.levelno < logging.WARNING} == {name}
+
+
 class Broken(Adder):
     def apply(self, entry: aioraft.Entry) -> int:
         raise OSError("the application's own disk")
