@@ -152,8 +152,11 @@ class Objects(StateMachine[Any]):
 
     def __init__(self, objects: Mapping[str, Replicated], state_machine: StateMachine[Any] | None = None) -> None:
         """Raises `ConfigError` if an object cannot be replicated, or belongs to a node already."""
+        names: dict[int, str] = {}
         for name, target in check_objects(objects).items():
             check_target(name, target)
+            if (first := names.setdefault(id(target), name)) != name:
+                raise ConfigError(f"objects[{name!r}] is the same object as objects[{first!r}]: make one for each name")
         self.targets = dict(sorted(objects.items()))
         if state_machine is not None:
             _check_beside(state_machine)

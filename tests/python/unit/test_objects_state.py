@@ -464,6 +464,11 @@ def test_a_state_machine_needs_snapshots_of_its_own_kind() -> None:
             Objects({"it": Store()}, machine)
 
 
+def test_an_object_has_one_name() -> None:
+    with pytest.raises(aioraft.ConfigError, match=r"objects\['b'\] is the same object as objects\['a'\]"):
+        Objects(dict.fromkeys("ab", Store()))
+
+
 def test_an_object_belongs_to_one_node() -> None:
     store = Store()
     Objects({"it": store})
