@@ -23,7 +23,7 @@ from .objects._replicated import Replicated
 __all__ = ["Client", "Reader", "ask_host", "connect"]
 
 if TYPE_CHECKING:
-    from ._groups import ClientGroups
+    from ._groups import ClientGroups, RemoteGroup
 
 S = TypeVar("S")
 T = TypeVar("T", bound=Replicated)
@@ -156,7 +156,7 @@ class Client(Calls[Any]):
             if self._groups:
                 from ._groups import close_all
 
-                own += await close_all([group for groups in self._groups for group in groups._connections.all_open()])
+                own += await close_all(self._open_groups())
         except BaseException:  # the client closes even if this call is cancelled
             self._close_core(self._config.close_timeout)
             raise
@@ -164,6 +164,13 @@ class Client(Calls[Any]):
         if closed is not None:
             await closed
         self._raise_if_lost(own)
+
+    def _open_groups(self) -> list[RemoteGroup[Any]]:
+        return [group for groups in self._groups for group in groups._connections.all_open()]
+
+    def _leave_own_locks(self) -> list[str]:
+        of_groups = (name for group in self._open_groups() for name in group._leave_own_locks())
+        return [*super()._leave_own_locks(), *of_groups]
 
     @property
     def id(self) -> int:

@@ -338,6 +338,22 @@ async def test_a_cancelled_aclose_closes_it_all_the_same(raft_cluster: RaftClust
 
 
 @pytest.mark.parametrize("who", ["node", "client"])
+async def test_a_task_that_closes_under_the_lock_of_a_group_is_not_cancelled(
+    raft_cluster: RaftCluster, who: str
+) -> None:
+    async with raft_cluster(2, Adder) as cluster, cluster.connect() as client:
+        groups = [node.groups("rooms", Room, replicas=1) for node in cluster.nodes]
+        for name in NAMES:
+            await groups[0].open(name)
+        elsewhere = next(name for name in NAMES if 1 not in copies(groups, name))
+        user: Any = client if who == "client" else cluster.nodes[0]
+        lobby = await (client.groups("rooms", Room) if who == "client" else groups[0]).open(elsewhere)
+        await lobby.lock("door").__aenter__()
+        with pytest.raises(aioraft.LockLostError, match=r"^the lock 'door' is lost: the task that holds it has closed"):
+            await user.aclose()
+
+
+@pytest.mark.parametrize("who", ["node", "client"])
 async def test_groups_without_a_majority_do_not_prolong_the_closing(raft_cluster: RaftCluster, who: str) -> None:
     config = dataclasses.replace(TEST_CONFIG, close_timeout=5)
     async with raft_cluster(3, Adder, config=config) as cluster, cluster.connect() as client:
