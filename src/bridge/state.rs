@@ -22,7 +22,7 @@ pub enum Commitment {
     Unknown,
     /// The proposal was still waiting for room, and is not committed.
     NotCommitted,
-    /// Any other call. This includes the commands about locks, timers and groups.
+    /// Any other call, such as a read.
     NoProposal,
 }
 
@@ -108,7 +108,9 @@ impl State {
         let mut futures: Vec<(Future, Commitment)> = Vec::new();
         for waiter in self.calls.waiters.take_all() {
             match waiter {
-                Waiter::Call(future, Call::Proposal(_) | Call::Change) => futures.push((future, Commitment::Unknown)),
+                Waiter::Call(future, Call::Proposal(_) | Call::Change | Call::ClaimAnswer) => {
+                    futures.push((future, Commitment::Unknown))
+                }
                 Waiter::Call(future, _) => futures.push((future, Commitment::NoProposal)),
                 Waiter::Item { .. } => (),
             }
@@ -117,8 +119,11 @@ impl State {
         (self.calls.pending, self.calls.pending_bytes) = (0, 0);
         futures.extend(self.room_waiters.drain(..).map(|future| (future, Commitment::NotCommitted)));
         let waiting = self.cursor_waiters.take_all().into_iter().chain(self.leadership_waiters.take_all());
-        let others = waiting.map(|waiter| waiter.future).chain(self.lifecycle.start_waiter.take());
-        futures.extend(others.map(|future| (future, Commitment::NoProposal)));
+        futures.extend(waiting.map(|waiter| match waiter.result {
+            CursorResult::ClaimAnswer(_) => (waiter.future, Commitment::Unknown),
+            CursorResult::Barrier(..) | CursorResult::Nothing => (waiter.future, Commitment::NoProposal),
+        }));
+        futures.extend(self.lifecycle.start_waiter.take().map(|future| (future, Commitment::NoProposal)));
         futures
     }
 

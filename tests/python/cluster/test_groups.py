@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
+import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -268,6 +270,32 @@ async def test_without_a_majority_open_and_remove_end_with_their_deadline(raft_c
         assert (await here.open("lobby", timeout=0.1)).name == "lobby"  # this node knows it
         cluster.heal()
         assert await (await here.open("cellar")).state.say("hello") == 1
+
+
+class Lagging(Adder):
+    pause_s = 0.0
+
+    def apply(self, entry: aioraft.Entry) -> int:
+        time.sleep(self.pause_s)
+        return super().apply(entry)
+
+
+async def test_a_removal_that_a_closed_node_had_not_applied_is_not_called_uncommitted(
+    raft_cluster: RaftCluster,
+) -> None:
+    async with raft_cluster(3, Lagging, config=dataclasses.replace(TEST_CONFIG, close_timeout=0)) as cluster:
+        here, there, _ = groups_of(cluster.nodes, "rooms", Room)
+        slow, other, _ = cluster.nodes
+        await here.open("lobby")
+        await there.open("lobby")
+        slow.state_machine.pause_s = 0.002
+        await other.propose_many([b"1"] * 5000)
+        removing = asyncio.create_task(here.remove("lobby"))
+        await until(lambda: "lobby" not in there, "the removal on another node")
+        await slow.aclose()
+        with pytest.raises(aioraft.NodeClosedError) as caught:
+            await removing
+        assert caught.value.outcome is aioraft.Outcome.UNKNOWN
 
 
 async def test_calls_before_the_start_and_after_the_end_of_a_node(raft_cluster: RaftCluster) -> None:
