@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
 
+use super::clients::CLIENT_BIT;
 use super::formation::{decode_identity, Identities, Identity};
 use super::{NodeId, BOOTSTRAP};
 use crate::mutants::{self, Mutant};
@@ -517,6 +518,9 @@ impl Membership {
             return Ok(known);
         }
         let id = if id == 0 { self.next_id().max(plan.members.keys().next_back().map_or(0, |id| id + 1)) } else { id };
+        if id >= CLIENT_BIT {
+            return never("a member has the highest possible id, so no id follows it: give the new node one");
+        }
         if self.retired.contains(id) && !mutants::on(Mutant::ReuseId) {
             return never(format!(
                 "node {id} was removed from this cluster, and an id is never used again: choose another one"
@@ -663,8 +667,8 @@ pub fn check_changes(changes: &[Change]) -> Result<(), String> {
         if id == 0 && !matches!(change, Change::AddLearner { .. }) {
             return Err("a node's id is at least 1".into());
         }
-        if id > NodeId::MAX >> 8 {
-            return Err(format!("a node's id is less than 2**56, not {id}"));
+        if id >= CLIENT_BIT {
+            return Err(format!("a node's id is less than 2**63, not {id}"));
         }
         if address.len() > ADDRESS_BYTES_MAX {
             return Err(format!("an address has at most {ADDRESS_BYTES_MAX} bytes, not {}", address.len()));

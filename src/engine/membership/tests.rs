@@ -225,7 +225,7 @@ fn a_call_with_nonsense_in_it_is_refused_before_it_becomes_a_command() {
         (vec![], "1 to 32"),
         (vec![Change::Promote(1); 33], "1 to 32"),
         (vec![Change::Promote(0)], "at least 1"),
-        (vec![Change::Remove(1 << 60)], "less than 2**56"),
+        (vec![Change::Remove(1 << 63)], "less than 2**63"),
         (vec![Change::AddLearner { id: 4, member: long }], "255 bytes"),
         (vec![Change::AddLearner { id: 4, member: much }], "4096 bytes"),
     ] {

@@ -486,6 +486,20 @@ fn a_change_takes_effect_once_though_it_is_sent_again() {
 }
 
 #[test]
+fn every_id_that_a_founder_can_have_can_be_added_and_removed() {
+    const HIGHEST: NodeId = (1 << 63) - 1;
+    let mut world = World::led_by(1, 3);
+    let at = |address: &str| Member { address: address.into(), ..Member::default() };
+    world.changed(1, 10, &[Change::AddLearner { id: HIGHEST, member: at("x:1") }]);
+    assert_eq!(world.voters(1), (vec![1, 2, 3], vec![HIGHEST]));
+    world.machine(1).engine.handle_change(11, &[Change::AddLearner { id: 0, member: at("y:1") }], false, u64::MAX);
+    world.settle();
+    assert_eq!(world.voters(1), (vec![1, 2, 3], vec![HIGHEST]), "the next id would be a client's");
+    world.changed(1, 12, &[Change::Remove(HIGHEST)]);
+    assert_eq!(world.voters(1), (vec![1, 2, 3], vec![]));
+}
+
+#[test]
 fn a_member_that_is_added_again_keeps_its_metadata() {
     let mut world = World::led_by(1, 3);
     let member = Member { address: "x:1".into(), ..Member::default() };
