@@ -105,7 +105,7 @@ class Config:
     """When the log's files have this many bytes, the node removes those that a snapshot replaces. On a volume of less
     than 2 GiB, `log_bytes`, `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the volume."""
     snapshot_rate: int = 64 * _MIB
-    """A leader sends a follower at most this many bytes of a snapshot per second."""
+    """A node sends at most this many bytes of snapshots per second, to all followers together."""
     max_clients: int = 4096
     """A node serves this many clients at once; further ones are refused, and connect to another node."""
     max_clients_per_address: int = 1024

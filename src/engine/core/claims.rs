@@ -141,6 +141,9 @@ impl Engine {
     }
 
     /// Ends everything that expires at the entry at `index`.
+    ///
+    /// This can follow the entry's command without giving two holders its token (rule M4): a client's claims live no
+    /// longer than its session, so the command has not granted a claim whose session ends here.
     pub(super) fn lapse(&mut self, index: u64) {
         let events = self.applier.lapse(index);
         self.answer_watches(&events);
