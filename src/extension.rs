@@ -38,8 +38,7 @@ pub mod _core {
         let raw = py.import("aioraft._core")?.getattr("_raw")?;
         raw.setattr("__name__", "aioraft._core._raw")?;
         py.import("sys")?.getattr("modules")?.set_item("aioraft._core._raw", raw)?;
-        let detach_threads = pyo3::wrap_pyfunction!(crate::bridge::loop_waker::detach_threads, py)?;
-        py.import("atexit")?.call_method1("register", (detach_threads,))?;
+        crate::python::exit::register(py)?;
         crate::bridge::owner::watch_forks(py)
     }
 }

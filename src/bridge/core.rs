@@ -41,6 +41,7 @@ use crate::engine::command::{Command, CommandKind};
 use crate::ids::GroupId;
 use crate::measures::Limit;
 use crate::port::{now_ns, Fatal, Port, Proposal, Request, Status, Token, Wake};
+use crate::python::exit::PythonCall;
 use crate::python::hints::{AwaitableOf, Data, EventLoop, Figures, FutureOf, Items, Nothing};
 use crate::python::logging::Loggers;
 
@@ -698,6 +699,7 @@ impl Core {
 
     /// Handle the driver's completions. Called by the event loop.
     fn _drain(slf: &Bound<'_, Self>) -> PyResult<()> {
+        let _call = PythonCall::begin();
         slf.get().check_owner()?;
         let (own, others) = (drain::run(slf), groups::drain(slf));
         // Also after an error, because the event loop may have called this for the last time.
@@ -713,6 +715,7 @@ impl Core {
 
     /// Join the driver's thread once it has ended. Called by the event loop until then.
     fn _reap(slf: &Bound<'_, Self>) -> PyResult<()> {
+        let _call = PythonCall::begin();
         slf.get().check_owner()?;
         Self::reap(slf)
     }
@@ -920,6 +923,7 @@ impl Core {
 
     /// Makes the loop call `_flush` after all callbacks that are ready now.
     pub(super) fn schedule_flush(&self, this: &Bound<'_, Self>) {
+        let _call = PythonCall::begin();
         let event_loop = self.futures.event_loop(this.py());
         let scheduled = this.getattr("_flush").and_then(|flush| event_loop.call_method1("call_soon", (flush,)));
         if scheduled.is_err() {

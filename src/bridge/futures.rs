@@ -7,6 +7,7 @@ use pyo3::IntoPyObjectExt as _;
 use pyo3::PyTraverseError;
 
 use super::task_future::TaskFuture;
+use crate::python::exit::PythonCall;
 
 /// An asyncio future, or an object with the methods `end(result, exception)` and `done()`: a [`TaskFuture`], or the
 /// `call` of `Core.propose_for_thread`.
@@ -47,6 +48,7 @@ impl Futures {
 
     /// Whether a caller on the loop's thread may use these futures: no other loop runs there.
     pub fn is_loop_current(&self, py: Python<'_>) -> PyResult<bool> {
+        let _call = PythonCall::begin();
         // Only one loop runs in a thread at a time.
         if self.is_running.bind(py).call0()?.is_truthy()? {
             return Ok(true);
@@ -58,6 +60,7 @@ impl Futures {
 
     /// A pending future.
     pub fn create<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        let _call = PythonCall::begin();
         self.create.bind(py).call0()
     }
 
@@ -75,6 +78,7 @@ impl Futures {
 
     /// Resolves `future`, unless its caller has cancelled it.
     pub fn resolve<'py>(&self, py: Python<'py>, future: &Bound<'py, PyAny>, value: impl IntoPyObject<'py>) {
+        let _call = PythonCall::begin();
         let set = value.into_bound_py_any(py).and_then(|value| match self.is_asyncio_future(future) {
             true => self.set_result.bind(py).call1((future, value)),
             false => future.call_method1("end", (value, py.None())),
@@ -99,6 +103,7 @@ impl Futures {
 
     /// Fails `future`, unless its caller has cancelled it.
     pub fn fail<'py>(&self, py: Python<'py>, future: &Bound<'py, PyAny>, error: PyErr) {
+        let _call = PythonCall::begin();
         let error = error.into_value(py);
         let set = match self.is_asyncio_future(future) {
             true => self.set_exception.bind(py).call1((future, error)),

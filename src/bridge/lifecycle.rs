@@ -14,6 +14,7 @@ use super::owner::ForeignThread;
 use super::start::Start;
 use super::state::Commitment;
 use crate::port::{Fatal, Request};
+use crate::python::exit::PythonCall;
 
 /// How long to wait for the driver's thread after its last completion.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,6 +91,7 @@ impl Lifecycle {
 impl Core {
     /// Makes the event loop call `_drain` while the waker is set.
     pub(super) fn watch(&self, this: &Bound<'_, Self>) -> PyResult<()> {
+        let _call = PythonCall::begin();
         let py = this.py();
         let event_loop = self.futures.event_loop(py);
         // The loop runs a reader in a copy of the context in which `add_reader` was called. Calls by the waker's thread
@@ -110,6 +112,7 @@ impl Core {
 
     /// Makes `event_loop` call `_drain` once, through its method `how`.
     pub(super) fn call_drain(&self, this: &Bound<'_, Self>, event_loop: &Bound<'_, PyAny>, how: &str) -> PyResult<()> {
+        let _call = PythonCall::begin();
         let keywords = PyDict::new(this.py());
         keywords.set_item("context", self.context.get())?;
         event_loop.call_method(how, (this.getattr("_drain")?,), Some(&keywords))?;
@@ -118,6 +121,7 @@ impl Core {
 
     /// Stops the event loop from calling `_drain`.
     pub(super) fn unwatch(&self, py: Python<'_>) {
+        let _call = PythonCall::begin();
         if let Some(fd) = self.waker.fd().filter(|_| self.waker.is_level_triggered()) {
             let removed = self.futures.event_loop(py).call_method1("remove_reader", (fd,));
             if let Err(error) = removed {

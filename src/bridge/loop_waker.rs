@@ -3,7 +3,6 @@
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use pyo3::prelude::*;
@@ -12,6 +11,7 @@ use super::core::Core;
 use super::descriptor::Descriptor;
 use super::groups::WokenGroups;
 use crate::port::Wake;
+use crate::python::exit::attach;
 
 /// Makes the event loop call `_drain`.
 ///
@@ -131,49 +131,6 @@ impl WakerThread {
         state.is_woken = false;
         !state.is_closed
     }
-}
-
-/// How long the interpreter waits at its exit for attached threads.
-const DETACH_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How many of the wakers' threads are attached to the interpreter (have the GIL or wait for it), and whether the
-/// interpreter is about to exit.
-///
-/// While the interpreter exits, it ends each thread that tries to take the GIL, which aborts the process if that thread
-/// runs Rust code. So once the `atexit` handlers run, no more threads attach, and the attached ones get time to detach.
-static ATTACHED: (Mutex<Attached>, Condvar) = (Mutex::new(Attached { count: 0, is_exiting: false }), Condvar::new());
-
-struct Attached {
-    count: usize,
-    is_exiting: bool,
-}
-
-/// Runs `work` attached to the interpreter, unless that is about to exit.
-fn attach<R>(work: impl FnOnce(Python<'_>) -> R) -> Option<R> {
-    let (attached, detached) = (&ATTACHED.0, &ATTACHED.1);
-    {
-        let mut attached = attached.lock();
-        if attached.is_exiting {
-            return None;
-        }
-        attached.count += 1;
-    }
-    let result = Python::try_attach(work);
-    attached.lock().count -= 1;
-    detached.notify_all();
-    result
-}
-
-/// For `atexit`: waits until no thread of a waker is attached.
-#[pyfunction]
-pub fn detach_threads(py: Python<'_>) {
-    py.detach(|| {
-        let mut attached = ATTACHED.0.lock();
-        attached.is_exiting = true;
-        // In a forked child the attached threads do not exist, so this waits until the timeout.
-        let until = Instant::now() + DETACH_TIMEOUT;
-        while attached.count > 0 && !ATTACHED.1.wait_until(&mut attached, until).timed_out() {}
-    });
 }
 
 fn run_thread(thread: &WakerThread, event_loop: Py<PyAny>, target: Py<PyAny>) {

@@ -50,6 +50,7 @@ pub fn watch_forks(py: Python<'_>) -> PyResult<()> {
     }
     let begin = PyCFunction::new_closure(py, None, None, |_: &Bound<'_, PyTuple>, _: Option<&Bound<'_, PyDict>>| {
         FORKS.fetch_add(1, Ordering::Relaxed);
+        crate::python::exit::forget_calls();
         let files = DATA_DIRS.lock().iter().flat_map(|dir| inherited::files_in(dir)).collect::<Vec<_>>();
         // If the system gives no list of descriptors, they stay open until the child ends.
         let _ = inherited::release_files(files);

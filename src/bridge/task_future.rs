@@ -13,6 +13,8 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use pyo3::{intern, PyTraverseError, PyVisit};
 
+use crate::python::exit::PythonCall;
+
 /// The future of a call. Only the task that made the call awaits it, and does so at once.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct TaskFuture {
@@ -61,6 +63,7 @@ impl TaskFuture {
 
     /// Lets the loop resume the task in a callback of its own, as `asyncio.Future` does.
     fn schedule(this: &Bound<'_, Self>) -> PyResult<()> {
+        let _call = PythonCall::begin();
         let py = this.py();
         let Some(Callback { function, context }) = this.get().shared.lock().task.take() else { return Ok(()) };
         let named = PyDict::new(py);
@@ -70,6 +73,7 @@ impl TaskFuture {
 
     /// Resumes the task now. It runs until its next `await`.
     fn resume(this: &Bound<'_, Self>) -> PyResult<()> {
+        let _call = PythonCall::begin();
         let py = this.py();
         let Some(Callback { function, context }) = this.get().shared.lock().task.take() else { return Ok(()) };
         context.call_method1(py, intern!(py, "run"), (function, this)).map(drop)

@@ -9,6 +9,7 @@ use pyo3::call::PyCallArgs;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 
+use super::exit::PythonCall;
 use crate::clock;
 
 /// A field's value.
@@ -170,6 +171,7 @@ impl Loggers {
 
     /// Logs `record` if its logger is enabled for that level.
     pub fn handle(&self, py: Python<'_>, record: &LogRecord) -> PyResult<()> {
+        let _call = PythonCall::begin();
         let logger = self.get(py, &record.target)?;
         if !logger.call_method1("isEnabledFor", (record.level,))?.is_truthy()? {
             return Ok(());

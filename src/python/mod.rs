@@ -2,8 +2,10 @@
 //!
 //! | module | what it is |
 //! |---|---|
+//! | [`exit`] | keeps the interpreter's exit from aborting a thread in which Rust calls Python |
 //! | [`hints`] | arguments and results whose types the stubs know exactly |
 //! | [`logging`] | records for Python's `logging` |
 
+pub mod exit;
 pub mod hints;
 pub mod logging;

@@ -11,6 +11,7 @@ use raft::{eraftpb, GetEntriesContext, RaftState, Storage as _, StorageError, NO
 use super::errors::{self, ConsumedError};
 use super::messages::{self, ConfState, Entry, HardState, Snapshot};
 use super::progress::check_has_successor;
+use crate::python::exit::PythonCall;
 use crate::python::hints::Many;
 
 /// The adapter through which raft-rs uses a storage.
@@ -48,6 +49,7 @@ impl Store {
     }
 
     fn call<T>(&self, work: impl FnOnce(&Bound<'_, PyAny>) -> PyResult<T>) -> raft::Result<T> {
+        let _call = PythonCall::begin();
         Python::attach(|py| {
             work(self.object.bind(py)).map_err(|error| {
                 let known = errors::known_to_raft(py, &error);

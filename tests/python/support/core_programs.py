@@ -11,7 +11,7 @@ import threading
 import time
 import warnings
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
 import aioraft
@@ -243,6 +243,46 @@ def loop_in_a_daemon_thread(kind: str) -> None:
     threading.Thread(target=run, args=(kind, main()), daemon=True).start()
     assert running.wait(DEADLINE)
     say_done()
+
+
+class SlowToFinalize:
+    def __del__(self, sleep: Callable[[float], None] = time.sleep) -> None:
+        sleep(0.05)
+
+
+def end_while_sleeping(kind: str, work: Callable[[Callable[[Any], None]], Awaitable[None]]) -> None:
+    """Run `work(sleep)` in a daemon thread. The interpreter ends during a `sleep`, and finalizes for longer."""
+    sleeping = threading.Event()
+
+    def sleep(_: Any) -> None:
+        sleeping.set()
+        time.sleep(0.02)
+
+    async def main() -> None:
+        await work(sleep)
+
+    threading.Thread(target=run, args=(kind, main()), daemon=True).start()
+    sys.slow_to_finalize = SlowToFinalize()  # type: ignore[attr-defined]
+    assert sleeping.wait(DEADLINE)
+    say_done()
+
+
+@PROGRAMS.add
+def apply_in_a_daemon_thread(kind: str) -> None:
+    async def work(sleep: Callable[[Any], None]) -> None:
+        await propose_for_ever(await started(Scripted(sleep)))
+
+    end_while_sleeping(kind, work)
+
+
+@PROGRAMS.add
+def resumed_task_in_a_daemon_thread(kind: str) -> None:
+    async def work(sleep: Callable[[Any], None]) -> None:
+        core = await started()
+        while True:
+            sleep(await core.propose_in_task(b"x", None))
+
+    end_while_sleeping(kind, work)
 
 
 def chunks_for_ever() -> Iterator[bytes]:

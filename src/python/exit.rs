@@ -1,0 +1,93 @@
+//! Keeps the interpreter's exit from aborting the process.
+//!
+//! Before Python 3.14, a finalizing interpreter ends each daemon thread that waits for the GIL with `pthread_exit`.
+//! With glibc that unwinds the thread's stack, which aborts the process if the stack has Rust frames. A thread can lose
+//! the GIL in any Python code, so Rust holds a [`PythonCall`] while it calls such code, and the exit waits for a moment
+//! at which there is none.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicIsize};
+use std::time::{Duration, Instant};
+
+use pyo3::prelude::*;
+use pyo3::types::{PyCFunction, PyDict, PyTuple};
+
+/// How long the exit waits for calls that block.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The number of [`PythonCall`]s. It is negative in a child that was forked inside of one.
+static CALLS: AtomicIsize = AtomicIsize::new(0);
+
+static IS_EXITING: AtomicBool = AtomicBool::new(false);
+
+/// Exists while Rust calls Python code.
+#[must_use]
+pub struct PythonCall(());
+
+impl PythonCall {
+    /// Begins a call, which ends when the value is dropped.
+    pub fn begin() -> Self {
+        CALLS.fetch_add(1, SeqCst);
+        Self(())
+    }
+}
+
+impl Drop for PythonCall {
+    fn drop(&mut self) {
+        CALLS.fetch_sub(1, SeqCst);
+    }
+}
+
+/// For threads that Rust has started: runs `work` attached to the interpreter, unless that exits.
+pub fn attach<R>(work: impl FnOnce(Python<'_>) -> R) -> Option<R> {
+    // Each side writes its value and then reads the other one, so at least one side sees both.
+    let _call = PythonCall::begin();
+    if IS_EXITING.load(SeqCst) {
+        return None;
+    }
+    Python::try_attach(work)
+}
+
+/// Called in a forked child, in which the parent's other threads do not exist.
+pub fn forget_calls() {
+    CALLS.store(0, SeqCst);
+}
+
+/// Makes the interpreter's exit wait for [`PythonCall`]s.
+///
+/// The wait must come after all `atexit` handlers, since they may still use a node in another thread. `atexit` releases
+/// its handlers after it has called the last one, so the wait is in the destructor of a handler.
+pub fn register(py: Python<'_>) -> PyResult<()> {
+    let wait = WaitForCalls::default();
+    let handler = move |_: &Bound<'_, PyTuple>, _: Option<&Bound<'_, PyDict>>| wait.arm();
+    py.import("atexit")?.call_method1("register", (PyCFunction::new_closure(py, None, None, handler)?,))?;
+    Ok(())
+}
+
+#[derive(Default)]
+struct WaitForCalls {
+    /// multiprocessing releases the handlers in its children without calling them, and continues.
+    is_armed: AtomicBool,
+}
+
+impl WaitForCalls {
+    fn arm(&self) {
+        self.is_armed.store(true, SeqCst);
+    }
+}
+
+impl Drop for WaitForCalls {
+    fn drop(&mut self) {
+        if !self.is_armed.load(SeqCst) {
+            return;
+        }
+        IS_EXITING.store(true, SeqCst);
+        let until = Instant::now() + WAIT_MAX;
+        // The last check is made with the GIL, which this thread then keeps until the interpreter finalizes.
+        Python::try_attach(|py| {
+            while CALLS.load(SeqCst) > 0 && Instant::now() < until {
+                py.detach(|| std::thread::sleep(Duration::from_millis(1)));
+            }
+        });
+    }
+}
