@@ -135,7 +135,8 @@ def encode(change: Change) -> Encoded:
             return "update", check_id("id", id), address or "", check_metadata(metadata)
         case _:
             raise ConfigError(
-                f"{shown(change)} is no change of the members: give AddLearner, Promote, Demote, Remove or UpdateMember"
+                f"{shown(change)} is not a change of the members: "
+                "give AddLearner, Promote, Demote, Remove or UpdateMember"
             )
 
 

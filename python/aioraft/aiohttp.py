@@ -266,7 +266,7 @@ def _why_no_url(node: Calls[Any], status: Status) -> str:
         return "this application has a client, and on_leader needs a node: run it where the nodes are"
     given = next((peer.metadata.get("http") for peer in status.peers if peer.id == status.leader), None)
     if given:
-        return f"node {status.leader} leads, and its HTTP address {shown(given)} is no URL like http://10.0.0.1:8080"
+        return f"node {status.leader} leads, and its HTTP address {shown(given)} is not a URL like http://10.0.0.1:8080"
     # This may be temporary: a node publishes its metadata shortly after its start.
     return f"node {status.leader} leads, and has given no HTTP address: its Node(metadata=) needs an 'http'"
 

@@ -584,7 +584,7 @@ fn m3_a_cluster_that_lost_its_quorum_goes_on_from_one_directory_and_the_others_a
 fn m3_what_cannot_be_recovered_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     let nothing = recover::recover(dir.path(), None).unwrap_err().to_string();
-    assert!(nothing.contains("no node's data directory"), "{nothing}");
+    assert!(nothing.contains("not a node's data directory"), "{nothing}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "none was made");
     let (mut hosts, _) = cluster(1, Some(dir.path()));
     hosts.get_mut(&1).unwrap().until("leads", |host| host.leadership.leading_from.is_some());

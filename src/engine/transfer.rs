@@ -305,7 +305,7 @@ fn has_vote(raw: &RawNode<LogView>, to: NodeId) -> Result<(), String> {
     }
     let mut names = voters.ids().iter().collect::<Vec<_>>();
     names.sort_unstable();
-    Err(format!("node {to} is no voting member: name one of {names:?}, or none"))
+    Err(format!("node {to} is not a voting member: name one of {names:?}, or none"))
 }
 
 fn reachable(routes: &BTreeSet<NodeId>, to: NodeId) -> Result<(), String> {

@@ -46,7 +46,7 @@ impl PeerRecord {
         let Hello { from, boot, nonce, .. } = *hello;
         if boot < self.boot {
             let reason = format!(
-                "node {from} comes with boot {boot}, but boot {} was seen of it: its data directory was rolled back or copied",
+                "node {from} comes with boot {boot}, but boot {} was seen before: its data directory was rolled back or copied",
                 self.boot
             );
             return Err(Refusal::new(RefusalCode::Boot, reason));

@@ -166,7 +166,7 @@ macro_rules! messages {
             #[classmethod]
             fn decode(_class: &Bound<'_, PyType>, data: Bytes<'_>) -> PyResult<Self> {
                 let inner = <$proto>::decode(&*data.0)
-                    .map_err(|error| CodecError::new_err(format!("this is no {}: {error}", stringify!($name))))?;
+                    .map_err(|error| CodecError::new_err(format!("this is not a valid {}: {error}", stringify!($name))))?;
                 if !Self::knows(&inner) {
                     return Err(CodecError::new_err(format!(
                         "this {} has a type that this version does not know",

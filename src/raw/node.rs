@@ -73,7 +73,7 @@ impl RawNode {
         match &self.failure {
             None => Ok(()),
             Some(failure) => Err(PanickedError::new_err(format!(
-                "this node has stopped, because {failure}; make another one of the same storage, as after a crash"
+                "this node has stopped, because {failure}; make a new node with the same storage, as after a crash"
             ))),
         }
     }

@@ -72,7 +72,7 @@ impl<'a, 'py, E: Enumerated> FromPyObject<'a, 'py> for Member<E> {
 
     fn extract(object: Borrowed<'a, 'py, PyAny>) -> PyResult<Self> {
         let number = object.extract::<i32>()?;
-        Self::new(number).ok_or_else(|| PyValueError::new_err(format!("{number} is no {}", E::NAME)))
+        Self::new(number).ok_or_else(|| PyValueError::new_err(format!("{number} is not a valid {}", E::NAME)))
     }
 }
 

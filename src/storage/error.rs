@@ -44,7 +44,7 @@ pub enum StorageError {
         path: PathBuf,
     },
     /// The directory holds no files of a node.
-    #[error("{} is no node's data directory: give the path that a node was started with as data_dir", path.display())]
+    #[error("{} is not a node's data directory: give the path that a node was started with as data_dir", path.display())]
     NotADataDirectory {
         /// The given path.
         path: PathBuf,

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from certificates import Authority
 from schedule import CERTIFICATES
 
-DISTRUST = "is of no CA that"
+DISTRUST = "is not from a CA that"
 """What both sides log when one does not trust the other's certificate."""
 
 

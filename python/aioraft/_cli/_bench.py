@@ -385,7 +385,7 @@ def load_config(name: str | None) -> aioraft.Config:
             ExitStatus.USAGE,
         ) from error
     if not isinstance(config, aioraft.Config):
-        raise CommandError(f"--config {name} is no aioraft.Config but a {type(config).__name__}", ExitStatus.USAGE)
+        raise CommandError(f"--config {name} is not an aioraft.Config but a {type(config).__name__}", ExitStatus.USAGE)
     return dataclasses.replace(config, tls=None)
 
 

@@ -131,7 +131,7 @@ def seconds(text: str, most: float = _SECONDS_MAX) -> float:
     except ValueError:
         value = math.nan
     if not 0 < value < math.inf:
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of seconds above 0")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds above 0")
     if value > most:
         raise argparse.ArgumentTypeError(f"{text!r} is too long: give {most:.0f} seconds at most")
     return value
@@ -422,7 +422,7 @@ def node_address(text: str) -> str:
 
 def node_id(text: str) -> int:
     if not text.isascii() or not text.isdigit():
-        raise argparse.ArgumentTypeError(f"{text!r} is no node's id, which is a whole number from 1 on")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a node's id, which is a whole number from 1 on")
     return checked(lambda: check_id("ID", int(text)))
 
 
@@ -446,7 +446,7 @@ def ids_of(arguments: argparse.Namespace, named: Iterable[int | str]) -> list[in
         of_it = [it] if isinstance(it, int) else by_name.get(it, [])
         if not of_it:
             names = f"their names are {', '.join(by_name)}" if by_name else "none of them has a name"
-            raise CommandError(f"{it!r} is no member's id or name: {names}", ExitStatus.REFUSED)
+            raise CommandError(f"{it!r} is not a member's id or name: {names}", ExitStatus.REFUSED)
         if len(of_it) > 1:
             raise CommandError(
                 f"nodes {' and '.join(map(str, of_it))} have the name {it!r}: give an id", ExitStatus.REFUSED
@@ -511,13 +511,13 @@ def add_group_argument(parser: argparse.ArgumentParser) -> None:
 def _group(text: str) -> tuple[str, str]:
     kind, slash, name = utf8_text(text).partition("/")
     if not kind or not slash or not name:
-        raise argparse.ArgumentTypeError(f"{text!r} is no KIND/NAME: `aioraft groups` lists both")
+        raise argparse.ArgumentTypeError(f"{text!r} is not KIND/NAME: `aioraft groups` lists both")
     return kind, name
 
 
 def utf8_text(text: str) -> str:
     if not is_utf8(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is no UTF-8, which the kind and the name of a group must be")
+        raise argparse.ArgumentTypeError(f"{text!r} is not UTF-8, which the kind and the name of a group must be")
     return text
 
 

@@ -140,7 +140,7 @@ async def _put(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
     try:
         value = from_json(json.loads(text), typed=True) if arguments.json else text
     except json.JSONDecodeError as error:
-        raise CommandError(f"VALUE is no JSON: {error}", ExitStatus.USAGE) from error
+        raise CommandError(f"VALUE is not JSON: {error}", ExitStatus.USAGE) from error
     except (ValueError, RecursionError) as error:
         raise CommandError(f"VALUE cannot be read: {error}", ExitStatus.USAGE) from error
     if value is None:
@@ -616,7 +616,7 @@ class LineError(ValueError):
 
 
 def to_json(value: Any) -> Any:
-    """Convert a decoded value to one that `json` can write. Raises TypeError if there is no form for it."""
+    """Convert a decoded value to one that `json` can write. Raises TypeError if there is not a form for it."""
     match value:
         case None | bool() | int() | str():
             return value
@@ -670,7 +670,7 @@ def _marked(mark: str, value: Any, *, typed: bool) -> Any:
         case "$dict":
             return {hashable(from_json(key, typed=typed)): from_json(item, typed=typed) for key, item in value}
         case _:
-            raise ValueError(f"{mark} is no form of a value: a dict with such a key is written as a $dict")
+            raise ValueError(f"{mark} is not a form of a value: a dict with such a key is written as a $dict")
 
 
 def hashable(key: Any) -> Any:
@@ -696,7 +696,7 @@ def _record(number: int, line: str) -> Record:
     try:
         found = json.loads(line, parse_constant=_refuse, object_pairs_hook=_once)
     except (ValueError, RecursionError) as error:
-        raise LineError(number, f"it is no JSON: {error}") from error
+        raise LineError(number, f"it is not JSON: {error}") from error
     if not isinstance(found, dict):
         raise LineError(number, 'it must be an object, such as {"object": "hits", "kind": "Counter", "value": 5}')
     return cast("Record", found)

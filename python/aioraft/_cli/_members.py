@@ -357,7 +357,7 @@ def _demote(arguments: argparse.Namespace) -> ExitStatus:
 
 
 def _remove(arguments: argparse.Namespace) -> ExitStatus:
-    return _each(arguments, "remove", "is no member any more, and its id is never used again")
+    return _each(arguments, "remove", "is no longer a member, and its id is never used again")
 
 
 def _each(arguments: argparse.Namespace, action: str, done: str) -> ExitStatus:
@@ -383,7 +383,7 @@ def _change(arguments: argparse.Namespace, changes: list[_Change], *, force: boo
 def _pair(text: str) -> tuple[str, str]:
     key, equals, value = text.partition("=")
     if not key or not equals:
-        raise argparse.ArgumentTypeError(f"{text!r} is no KEY=VALUE")
+        raise argparse.ArgumentTypeError(f"{text!r} is not KEY=VALUE")
     return key, value
 
 

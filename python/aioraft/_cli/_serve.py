@@ -232,7 +232,7 @@ def _parse(text: str) -> dict[str, dict[str, Any]]:
     try:
         found = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise aioraft.ConfigError(f"it is no TOML: {error}") from error
+        raise aioraft.ConfigError(f"it is not TOML: {error}") from error
     for section, values in found.items():
         if section not in _ALL:
             raise aioraft.ConfigError(f"there is no section [{section}]: {_nearest(section, _ALL)}")
@@ -241,7 +241,7 @@ def _parse(text: str) -> dict[str, dict[str, Any]]:
         for key in cast("dict[str, Any]", values):
             if section in SECTIONS and key not in SECTIONS[section]:
                 right = next((other for other in SECTIONS if key in SECTIONS[other]), None)
-                hint = _nearest(key, SECTIONS[section]) if right is None else f"it belongs into [{right}]"
+                hint = _nearest(key, SECTIONS[section]) if right is None else f"it belongs in [{right}]"
                 raise aioraft.ConfigError(f"[{section}] has no key {key}: {hint}")
     return {section: found.get(section, {}) for section in _ALL}
 

@@ -211,7 +211,7 @@ def _read_file(path: str) -> str:
     try:
         return pathlib.Path(path).read_text(encoding="utf-8")
     except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is no text in UTF-8"
+        reason = error.strerror if isinstance(error, OSError) else "it is not text in UTF-8"
         raise CommandError(
             f"{path} cannot be read: {reason}; --config takes a file such as `aioraft serve --example` prints",
             ExitStatus.USAGE,
@@ -277,7 +277,7 @@ async def _served(node: aioraft.Node[Any], app: web.Application, http: Http) -> 
     except aioraft.ConfigError as error:
         reason = error.__cause__.strerror if isinstance(error.__cause__, OSError) else error
         raise aioraft.ConfigError(
-            f"http.listen = {http.listen!r} cannot be had ({reason}): end this node if it runs already, or name "
+            f"http.listen = {http.listen!r} cannot be used ({reason}): end this node if it runs already, or name "
             "another address of this machine"
         ) from error
     host, port = bound.getsockname()[:2]
@@ -496,7 +496,7 @@ def _command(call: Callable[..., Awaitable[Any]], signature: Signature) -> Calla
         try:
             given: Any = msgspec.json.decode(body) if body.strip(_SPACE) else {}
         except ValueError as error:
-            raise web.HTTPBadRequest(text=f"the body is no JSON: {error}") from None
+            raise web.HTTPBadRequest(text=f"the body is not JSON: {error}") from None
         if not isinstance(given, dict):
             raise web.HTTPBadRequest(text=f"the body must be a JSON object of arguments: {_takes(signature)}")
         arguments = {

@@ -770,7 +770,7 @@ def check_objects(objects: Mapping[str, Replicated]) -> Mapping[str, Replicated]
 def check_object_name(name: object) -> None:
     """Raise `ConfigError` if no object can have this name."""
     if not isinstance(name, str) or not name:
-        raise ConfigError(f"objects: {shown(name)} is no name: use a string")
+        raise ConfigError(f"objects: {shown(name)} is not a name: use a string")
 
 
 def check_target(name: object, target: object) -> None:

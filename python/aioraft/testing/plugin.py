@@ -145,13 +145,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def _positive(text: str) -> int:
     if not text.isascii() or not text.isdigit() or int(text) < 1:
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of seeds, which is a whole number from 1 on")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seeds, which is a whole number from 1 on")
     return int(text)
 
 
 def _seed(text: str) -> int:
     if not text.isascii() or not text.isdigit() or int(text) >= 1 << 64:
-        raise argparse.ArgumentTypeError(f"{text!r} is no seed, which is a whole number from 0 to 2**64 - 1")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a seed, which is a whole number from 0 to 2**64 - 1")
     return int(text)
 
 

@@ -249,7 +249,7 @@ fn what_is_in_the_way_or_wrong_leaves_the_directory_as_it_was() {
     fs::write(&newer, &bytes).unwrap();
     for position in [dir.clone(), home.path().join("none")] {
         let error = restore(&newer, &position, &founder()).unwrap_err();
-        assert!(error.to_string().contains("is no whole backup") && !error.is_of_directory(), "{error}");
+        assert!(error.to_string().contains("is not a complete backup") && !error.is_of_directory(), "{error}");
     }
     assert_eq!((there(&dir), home.path().join("none").exists()), (vec![LOST_AND_FOUND.into()], false));
 

@@ -89,7 +89,7 @@ fn the_leader_hands_over_and_followers_name_the_leader() {
     hosts.get_mut(&to).unwrap().until("leads", |host| host.leadership.leading_from.is_some());
     let (kind, problem) = self::problem(ask(&addresses[&to], AdminAsk::TransferLeader(9)));
     assert_eq!(kind, ProblemKind::Refused);
-    assert!(problem.reason.contains("node 9 is no voting member"), "{}", problem.reason);
+    assert!(problem.reason.contains("node 9 is not a voting member"), "{}", problem.reason);
 }
 
 #[test]

@@ -63,7 +63,7 @@ fn a_call_ends_when_its_target_loses_its_vote_meanwhile() {
     world.machine(1).engine.handle_change(8, &[Change::Demote(3)], false, u64::MAX);
     world.tick(2);
     assert_eq!(world.machine(1).changed, [(8, vec![3])]);
-    assert!(reason_of(&mut world, 1, 7).contains("node 3 is no voting member: name one of [1, 2]"));
+    assert!(reason_of(&mut world, 1, 7).contains("node 3 is not a voting member: name one of [1, 2]"));
 }
 
 #[test]

@@ -48,7 +48,7 @@ impl From<StorageError> for BackupError {
                 format!("cannot {operation} {}: {source}", path.display())
             }
             StorageError::Damaged { path, detail } => {
-                format!("{} is no whole backup: {detail}; take another one", path.display())
+                format!("{} is not a complete backup: {detail}; take another one", path.display())
             }
             StorageError::NewerFormat { path, found, supported } => format!(
                 "{} has format {found}, and this aioraft reads formats up to {supported}: upgrade it",

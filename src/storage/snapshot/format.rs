@@ -378,7 +378,7 @@ impl Parser {
     fn check_head(&self) -> Result<Head, Damage> {
         let bytes = &self.pending;
         if !bytes.starts_with(MAGIC) {
-            return Err(Damage::at(0, "it is no snapshot file"));
+            return Err(Damage::at(0, "it is not a snapshot file"));
         }
         let (before, behind) = (bytes.get(..12).unwrap_or_default(), bytes.get(16..).unwrap_or_default());
         if word(bytes, 12) != checksum([before, behind]) {

@@ -46,7 +46,7 @@ pub enum SocketError {
     #[error("another process serves clients at {0:?}: stop it, or give this node a path of its own")]
     Taken(PathBuf),
     /// The path is a file of another kind.
-    #[error("{0:?} is no socket, and stays as it is: give the node another path for its clients")]
+    #[error("{0:?} is not a socket, and stays as it is: give the node another path for its clients")]
     Occupied(PathBuf),
     /// The system reports an error.
     #[error(

@@ -635,7 +635,7 @@ fn garbage_is_dropped_while_others_go_on() {
             assert_eq!(two.raft(1, 1).await[0].index, index);
         }
         let reason = |frame: Vec<u8>| decode_refusal(&frame[HEADER_LEN..]).unwrap().reason;
-        assert!(reason(garbage.ended().await).contains("no aioraft peer"));
+        assert!(reason(garbage.ended().await).contains("not an aioraft peer"));
         let refused = reason(huge.ended().await);
         assert!(refused.contains("4294967295") && refused.contains("65536"), "{refused}");
         assert!(half.ended().await.is_empty());

@@ -142,9 +142,9 @@ fn an_untrusted_peer_is_refused_with_a_reason_on_both_sides() {
         (
             "a certificate of another CA",
             Some(of_another),
-            ["is of no CA that is trusted", "is of no CA that it trusts"],
+            ["is not from a CA that is trusted", "is not from a CA that it trusts"],
         ),
-        ("all of another CA", Some(foreign.files(2)), ["is of no CA that", "is of no CA that"]),
+        ("all of another CA", Some(foreign.files(2)), ["is not from a CA that", "is not from a CA that"]),
         ("expired", Some(authority.files_for("127.0.0.2", expired)), ["has expired: renew it", "has expired, or"]),
         ("too early", Some(authority.files_for("127.0.0.2", early)), ["not valid yet", "or is not valid yet"]),
         ("another name", Some(authority.files(3)), [other_names, other_names]),
@@ -197,7 +197,10 @@ fn operators_need_a_certificate_of_their_own() {
                 "commands take one that names aioraft:role:admin",
             ),
             (Some(anonymous), "asks for a certificate"),
-            (Some(Files { ca: authority.dir.path().join("ca.pem"), ..foreign.files(1) }), "of no CA that it trusts"),
+            (
+                Some(Files { ca: authority.dir.path().join("ca.pem"), ..foreign.files(1) }),
+                "not from a CA that it trusts",
+            ),
         ];
         for (files, expected) in cases {
             let refused = ask(node.address(), files).await;
@@ -286,7 +289,7 @@ fn new_certificates_are_used_from_the_next_connection_on_and_those_that_are_up_s
         };
         until(&|answer| answer.is_ok() && news(&log) == (0, 1)).await;
         foreign.write("127.0.0.1", &cert, &key, |_| {});
-        until(&|answer| matches!(answer, Err(CallError::Unreachable(why)) if why.contains("no CA"))).await;
+        until(&|answer| matches!(answer, Err(CallError::Unreachable(why)) if why.contains("not from a CA"))).await;
         assert_eq!(news(&log), (1, 1), "what is broken is said once");
         std::fs::write(&cert, &right[0]).unwrap();
         std::fs::write(&key, &right[1]).unwrap();

@@ -165,7 +165,7 @@ pub fn name_of(address: &str) -> Result<ServerName<'static>, Refusal> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     ServerName::try_from(host.to_owned()).map_err(|_| {
-        let reason = format!("{host:?} is no name that a certificate can be for: correct the address");
+        let reason = format!("{host:?} is not a name that a certificate can be for: correct the address");
         Refusal::new(RefusalCode::Certificate, reason)
     })
 }

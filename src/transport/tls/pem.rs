@@ -52,7 +52,7 @@ pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
 }
 
 fn damaged(what: &str) -> String {
-    format!("it is damaged: the text between BEGIN and END of {what} is no base64; copy the file again")
+    format!("it is damaged: the text between BEGIN and END of {what} is not base64; copy the file again")
 }
 
 impl Sections {
@@ -171,7 +171,7 @@ mod tests {
             (key[..90].into(), "cut off"),
             (key[40..].into(), "its beginning is missing"),
             (format!("{}{cert_pem}", &key[..90]).into(), "cut off"),
-            (key.replace("\nM", "\n!M").into(), "is no base64"),
+            (key.replace("\nM", "\n!M").into(), "is not base64"),
             (key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY").into(), "is encrypted"),
             (old.into(), "is encrypted"),
             (key.replace("PRIVATE KEY", "OPENSSH PRIVATE KEY").into(), "ssh-keygen"),

@@ -72,7 +72,7 @@ fn explain_certificate(problem: &CertificateError) -> String {
     match problem {
         // BadSignature: another CA has the same name.
         Wrong::UnknownIssuer | Wrong::BadSignature => {
-            "its certificate is of no CA that is trusted here, or an intermediate CA's is missing: all certificates \
+            "its certificate is not from a CA that is trusted here, or an intermediate CA's is missing: all certificates \
              must be signed by the same CA, which must be in ca= everywhere; put an intermediate CA's into cert=, \
              after the node's own"
                 .to_owned()
@@ -94,7 +94,7 @@ fn explain_certificate(problem: &CertificateError) -> String {
 fn explain_alert(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "the certificate in cert= is of no CA that it trusts, or an intermediate CA's is missing: all \
+            "the certificate in cert= is not from a CA that it trusts, or an intermediate CA's is missing: all \
              certificates must be signed by the same CA, which must be in ca= everywhere; put an intermediate CA's \
              into cert=, after this side's own"
                 .to_owned()

@@ -108,7 +108,7 @@ pub enum FrameKind {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The announced length is over the limit. Nothing was allocated.
-    #[error("a frame of {announced} bytes was announced where at most {limit} are allowed: this is no aioraft peer, or its frame limit is larger than ours")]
+    #[error("a frame of {announced} bytes was announced where at most {limit} are allowed: this is not an aioraft peer, or its frame limit is larger than ours")]
     TooLong {
         /// The announced length of the body.
         announced: usize,
@@ -122,7 +122,7 @@ pub enum WireError {
         limit: usize,
     },
     /// The frame does not have the protocol version of the connection.
-    #[error("a frame of protocol version {found} came where version {expected} was agreed on: this is no aioraft peer, or the stream is damaged")]
+    #[error("a frame of protocol version {found} came where version {expected} was agreed on: this is not an aioraft peer, or the stream is damaged")]
     Version {
         /// The version byte found.
         found: u8,
@@ -130,7 +130,7 @@ pub enum WireError {
         expected: u8,
     },
     /// No known protocol version has this kind.
-    #[error("a frame of unknown kind {0} came: this is no aioraft peer, or the stream is damaged")]
+    #[error("a frame of unknown kind {0} came: this is not an aioraft peer, or the stream is damaged")]
     Kind(u8),
     /// This kind is not allowed here.
     #[error("a {0:?} frame came where none is allowed: the peer does not follow the protocol")]

@@ -303,7 +303,7 @@ async def test_a_nodes_socket_is_its_own_and_its_users(tmp_path: pathlib.Path) -
         assert await client.propose(b"5") == 10
     assert not path.exists()
     path.write_text("something else")
-    with pytest.raises(aioraft.ConfigError, match="is no socket, and stays as it is"):
+    with pytest.raises(aioraft.ConfigError, match="is not a socket, and stays as it is"):
         await alone(path).start()
     assert path.read_text() == "something else"
     for wrong in ("", "x" * 108, 5):

@@ -215,7 +215,7 @@ async def test_the_next_client_takes_the_objects_of_one_that_has_ended() -> None
         for count in (1, 2):
             async with cluster.connect(objects=objects):
                 assert await objects["hits"].add() == count
-        with pytest.raises(aioraft.ConfigError, match="'' is no name"):
+        with pytest.raises(aioraft.ConfigError, match="'' is not a name"):
             cluster.connect(objects={"": objects["hits"]})
 
 

@@ -288,7 +288,7 @@ async def test_mistakes_are_said_before_anything_is_asked(raft_cluster: RaftClus
         with pytest.raises(aioraft.ConfigError, match="nothing is to change about node 1"):
             await node.update_member(1)
         wrong = [("promote", 1)]
-        with pytest.raises(aioraft.ConfigError, match="no change of the members"):
+        with pytest.raises(aioraft.ConfigError, match="not a change of the members"):
             await node.change_members(wrong)
         with pytest.raises(aioraft.ConfigError, match="timeout = 'soon'"):
             wrong = "soon"

@@ -45,7 +45,7 @@ UNREADABLE: dict[str, tuple[Callable[[str], bytes], str]] = {
     "cut off": (lambda pem: pem[: len(pem) // 2].encode(), "cut off"),
     "without its beginning": (lambda pem: pem[40:].encode(), "its beginning is missing"),
     "without marks": (lambda pem: "".join(pem.splitlines()[1:-1]).encode(), "begins with -----BEGIN"),
-    "one letter is none": (lambda pem: pem.replace("\nM", "\n*M").encode(), "no base64"),
+    "one letter is none": (lambda pem: pem.replace("\nM", "\n*M").encode(), "not base64"),
     "encrypted": (lambda pem: private(pem, serialization.BestAvailableEncryption(b"secret")), "is encrypted"),
     "binary": (lambda pem: private(pem, serialization.NoEncryption(), Encoding.DER), "a binary form"),
 }

@@ -60,7 +60,7 @@ async def test_a_call_that_cannot_succeed_says_what_to_do(raft_cluster: RaftClus
         await other.ready()
         with pytest.raises(aioraft.TransferError, match=f"ask node {leader.id}, which does"):
             await other.transfer_leader()
-        with pytest.raises(aioraft.TransferError, match=r"node 9 is no voting member: name one of \[1, 2, 3\]"):
+        with pytest.raises(aioraft.TransferError, match=r"node 9 is not a voting member: name one of \[1, 2, 3\]"):
             await leader.transfer_leader(9)
         with pytest.raises(aioraft.ConfigError, match="to = 'one'"):
             await leader.transfer_leader("one")  # type: ignore[arg-type] # pyright: ignore[reportArgumentType]

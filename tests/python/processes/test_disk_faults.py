@@ -473,7 +473,7 @@ async def test_an_older_copy_of_the_directory_is_refused_by_the_others(tmp_path:
         data_dir.rename(tmp_path / "newest")
         (tmp_path / "older").rename(data_dir)
         await one.start()
-        sentence = f"node {one.number} comes with boot 2, but boot 3 was seen of it: its data directory was rolled back or copied"
+        sentence = f"node {one.number} comes with boot 2, but boot 3 was seen before: its data directory was rolled back or copied"
         for process in processes.all:  # it says so on both sides
             await until(functools.partial(process.said, sentence), f"node {process.number} to refuse it")
         await processes.ask(others, "propose", count=50)

@@ -49,8 +49,8 @@ def hello(to: int, *, version: int = 1, cluster: bytes = b"default") -> bytes:
 def strangers(number: int) -> dict[str, tuple[bytes, str | None]]:
     """What strangers say to node `number`, and what they are told: None if they are waited for."""
     return {
-        "garbage": (os.urandom(4096).replace(b"\0", b"x"), "this is no aioraft peer"),
-        "http": (b"GET / HTTP/1.1\r\nHost: node\r\n\r\n", "this is no aioraft peer"),
+        "garbage": (os.urandom(4096).replace(b"\0", b"x"), "this is not an aioraft peer"),
+        "http": (b"GET / HTTP/1.1\r\nHost: node\r\n\r\n", "this is not an aioraft peer"),
         "4 GB announced": (HEADER.pack(2**32 - 1, HANDSHAKE_FORMAT, HELLO, 0), "4294967295 bytes was announced"),
         "half a frame, and silence": (hello(number)[:70], None),
         "silence": (b"", None),
@@ -99,7 +99,7 @@ async def test_strangers_on_the_port_cost_nothing_and_are_told_why(tmp_path: pat
         assert after["files"] <= before["files"] + PER_ADDRESS_MAX + A_FEW_FILES
         assert after["rss_kib"] < before["rss_kib"] + 32 * 1024, "the load's log grows meanwhile, by far less"
         # What is no frame is one reason, whatever it is.
-        for answer in ("this is no aioraft peer", "speaks protocol versions 9 to 9", "this is cluster"):
+        for answer in ("this is not an aioraft peer", "speaks protocol versions 9 to 9", "this is cluster"):
             await until(functools.partial(one.said, answer), f"node {one.number} to say {answer!r}")
             lines = [line for line in one.log.read_text().splitlines() if answer in line]
             assert len(lines) <= 4, f"{answer!r} was said {len(lines)} times in a few seconds"
@@ -297,7 +297,7 @@ async def test_a_copy_put_back_is_refused_by_peers_that_were_restarted_since(nod
             (three,) = await nodes.start_all(3)
             await until(lambda: all(peer.connected for peer in three.status().peers), "all to meet it")  # noqa: B023
             await nodes.close(three)
-        sentence = "node 3 comes with boot 2, but boot 3 was seen of it: its data directory was rolled back or copied"
+        sentence = "node 3 comes with boot 2, but boot 3 was seen before: its data directory was rolled back or copied"
     else:
         shutil.copytree(nodes.data_dir(3), nodes.folder / "older")
         assert [await node.propose(b"1") for node in (*others, three)] == [2, 3, 4]

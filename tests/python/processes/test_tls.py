@@ -95,7 +95,7 @@ async def test_nodes_with_names_find_each_other(tmp_path: pathlib.Path) -> None:
 
 REFUSALS = {
     "plain": ("it speaks no TLS", "takes connections with TLS only"),
-    "another CA": ("is of no CA that is trusted here", "is of no CA that it trusts"),
+    "another CA": ("is not from a CA that is trusted here", "is not from a CA that it trusts"),
     "expired": ("its certificate has expired", "has expired, or is not valid yet"),
     "another name": ("is for 127.0.0.9, and the node is known at 127.0.0.1",) * 2,
     "another role": ("the certificate of node 2 is limited to other roles",) * 2,

@@ -212,7 +212,7 @@ def test_a_panic_is_an_exception_and_ends_the_node(capfd: pytest.CaptureFixture[
     with pytest.raises(raw.PanickedError, match=r"stepped empty MsgProp.* \(raft.rs:\d+\)"):
         leader.step(empty)
     for call in (leader.tick, leader.ready, leader.has_ready, leader.status, lambda: leader.raft.term):
-        with pytest.raises(raw.PanickedError, match="make another one of the same storage"):
+        with pytest.raises(raw.PanickedError, match="make a new node with the same storage"):
             call()
     assert capfd.readouterr().err == ""
     cluster.start(1)

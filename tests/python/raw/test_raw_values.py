@@ -133,7 +133,7 @@ def test_what_is_no_message_is_refused(kind: type[raw.Entry] | type[raw.Message]
 
 def test_a_number_without_a_name_is_refused() -> None:
     assert raw.Message(msg_type=3).msg_type is MessageType.APPEND  # type: ignore[arg-type]
-    with pytest.raises(ValueError, match="19 is no MessageType"):
+    with pytest.raises(ValueError, match="19 is not a valid MessageType"):
         raw.Message(msg_type=19)  # type: ignore[arg-type]
 
 

@@ -84,10 +84,10 @@ def test_many_seeds_begin_where_they_are_told_to(pytester: pytest.Pytester) -> N
 @pytest.mark.parametrize(
     ("option", "text", "said"),
     [
-        ("--raft-seeds", "0", "'0' is no number of seeds, which is a whole number from 1 on"),
-        ("--raft-seeds", "many", "'many' is no number of seeds"),
-        ("--raft-seed", "x", "'x' is no seed, which is a whole number from 0 to 2[*][*]64 - 1"),
-        ("--raft-seed", str(1 << 64), "is no seed"),
+        ("--raft-seeds", "0", "'0' is not a number of seeds, which is a whole number from 1 on"),
+        ("--raft-seeds", "many", "'many' is not a number of seeds"),
+        ("--raft-seed", "x", "'x' is not a seed, which is a whole number from 0 to 2[*][*]64 - 1"),
+        ("--raft-seed", str(1 << 64), "is not a seed"),
     ],
 )
 def test_what_is_no_seed_is_refused(pytester: pytest.Pytester, option: str, text: str, said: str) -> None:

@@ -138,7 +138,7 @@ async def test_what_stands_in_the_way_is_said_and_stays(
     with nobody() as address:
         await typed("backup", str(tmp_path / "new"), "--node", address, status=Status.UNREACHABLE)
     new = await typed("restore", str(letter), str(tmp_path / "data"), status=Status.UNREADABLE)
-    assert "is no whole backup" in new
+    assert "is not a complete backup" in new
     assert sorted(it.name for it in tmp_path.iterdir()) == ["folder", "letter"]
 
 

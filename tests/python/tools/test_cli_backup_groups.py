@@ -204,5 +204,5 @@ async def test_damage_is_noticed_before_anything_is_written(
     for damaged in (one[:half], one[:-1], one[:half] + two[half:], one + b"\0", changed):
         files[0].write_bytes(damaged)
         said = await typed("restore", str(files[0]), str(tmp_path / "new"), status=ExitStatus.UNREADABLE)
-        assert "is no whole backup" in said
+        assert "is not a complete backup" in said
         assert not (tmp_path / "new").exists()

@@ -81,7 +81,7 @@ async def test_a_node_is_added_promoted_demoted_and_removed(raft_cluster: RaftCl
             again = await as_json("demote", "4", "--node", leader.address)
             assert again["ids"] == [4]
             removed = await said("remove", "4", "--node", leader.address)
-            assert removed == "node 4 is no member any more, and its id is never used again\n"
+            assert removed == "node 4 is no longer a member, and its id is never used again\n"
             assert 4 not in await roles(leader)
         refused = await complaint("add", address, "--id", "4", "--node", leader.address, status=Status.REFUSED)
         assert "never used again" in refused
@@ -174,11 +174,11 @@ async def test_members_go_by_their_names(raft_cluster: RaftCluster) -> None:
         one, two = (node for node in cluster.nodes if node is not leader)
         asked = ("--node", leader.address)
         refused = await complaint("demote", "app-1", *asked, status=Status.REFUSED)
-        assert "'app-1' is no member's id or name: none of them has a name" in refused
+        assert "'app-1' is not a member's id or name: none of them has a name" in refused
         await leader.update_member(one.id, metadata={"name": "app-1"})
         await leader.update_member(two.id, metadata={"name": "app-2"})
         refused = await complaint("remove", "app-3", *asked, status=Status.REFUSED)
-        assert "'app-3' is no member's id or name: their names are app-" in refused
+        assert "'app-3' is not a member's id or name: their names are app-" in refused
         assert (await as_json("transfer", "app-1", *asked))["leader"] == one.id
         assert (await as_json("demote", "app-2", str(two.id), *asked))["ids"] == [two.id]
         await leader.update_member(two.id, metadata={"name": "app-1"})
@@ -192,8 +192,8 @@ async def test_members_go_by_their_names(raft_cluster: RaftCluster) -> None:
         (("add", "--node", "a:1"), "HOST:PORT"),
         (("add", "somewhere", "--node", "a:1"), "has no port"),
         (("add", "b:1", "--id", "0", "--node", "a:1"), "from 1 to"),
-        (("add", "b:1", "--metadata", "zone", "--node", "a:1"), "no KEY=VALUE"),
-        (("add", "b:1", "--metadata", "=b", "--node", "a:1"), "no KEY=VALUE"),
+        (("add", "b:1", "--metadata", "zone", "--node", "a:1"), "not KEY=VALUE"),
+        (("add", "b:1", "--metadata", "=b", "--node", "a:1"), "not KEY=VALUE"),
         (("promote", "--node", "a:1"), "ID"),
         (("remove", "0", "--node", "a:1"), "from 1 to"),
         (("demote", "1"), "--node"),

@@ -154,7 +154,7 @@ async def test_what_cannot_be_imported_is_said(raft_cluster: RaftCluster, typed:
     good = '{"object": "prices", "kind": "Dict", "key": "bolt", "value": 0.25}'
     async with raft_cluster(1, lambda: Objects({"prices": Dict[float]()})) as cluster:
         node = await cluster.leader()
-        assert "line 2: it is no JSON" in await refused(good, "{")
+        assert "line 2: it is not JSON" in await refused(good, "{")
         assert "line 2: its kind is 'dict'" in await refused(good, good.replace("Dict", "dict"))
         assert "line 2: its kind is []" in await refused(good, good.replace('"Dict"', "[]"))
         assert "line 1: a line of a Dict has object, kind, key, value" in await refused(good.replace("value", "price"))

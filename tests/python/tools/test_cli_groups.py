@@ -309,7 +309,7 @@ def test_a_group_is_a_kind_and_a_name(group: str, capsys: pytest.CaptureFixture[
     with pytest.raises(SystemExit) as ended:
         _cli.main(["locks", "--node", "a:1", "--group", group])
     assert ended.value.code == Status.USAGE
-    assert f"{group!r} is no KIND/NAME" in capsys.readouterr().err
+    assert f"{group!r} is not KIND/NAME" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("typed", [("groups", "--kind"), ("groups", "--name"), ("transfer", "--group")], ids=" ".join)
@@ -317,4 +317,4 @@ def test_text_that_is_no_text_is_refused(typed: tuple[str, str], capsys: pytest.
     with pytest.raises(SystemExit) as ended:
         _cli.main([*typed, "a/\udcff", "--node", "a:1"])  # as Python has an argument with the byte 0xff
     assert ended.value.code == Status.USAGE
-    assert "is no UTF-8" in capsys.readouterr().err
+    assert "is not UTF-8" in capsys.readouterr().err

@@ -216,7 +216,7 @@ def test_what_cannot_be_looked_at_is_said_in_one_sentence(tmp_path: pathlib.Path
         for arguments in ((), ("--json",)):
             done = command("inspect", *arguments, str(path))
             assert (done.returncode, done.stdout) == (Status.UNREADABLE, "")
-            reason = "is no node's data directory: give the path that a node was started with as data_dir"
+            reason = "is not a node's data directory: give the path that a node was started with as data_dir"
             assert done.stderr == f"aioraft inspect: {path} {reason}\n"
 
 

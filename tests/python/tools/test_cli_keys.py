@@ -88,7 +88,7 @@ async def test_what_is_got_can_be_put(raft_cluster: RaftCluster, capsys: pytest.
         assert await values.get("l") == value
         assert await run.said("put", "l", '[{"$ref": {"$bytes": ""}}]', "--json", *of_any) == ""
         assert await values.get("l") == [{"$ref": b""}]
-        for wrong, said in (('{"$bytes": "?"}', "VALUE cannot be read"), ("{", "VALUE is no JSON")):
+        for wrong, said in (('{"$bytes": "?"}', "VALUE cannot be read"), ("{", "VALUE is not JSON")):
             assert said in await run.said("put", "l", wrong, "--json", *of_any, status=Status.USAGE)
 
 

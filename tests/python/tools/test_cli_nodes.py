@@ -200,7 +200,7 @@ async def test_transfer_asks_the_leader_whichever_node_is_named(raft_cluster: Ra
         anybody = await as_json("transfer", "--node", second.address)
         assert anybody["leader"] in {1, 2, 3} - {second.id}
         refused = await complaint("transfer", "9", "--node", second.address, status=Status.REFUSED)
-        assert "node 9 is no voting member: name one of [1, 2, 3]" in refused
+        assert "node 9 is not a voting member: name one of [1, 2, 3]" in refused
 
 
 async def test_a_leader_is_followed_a_few_times_and_named_where_it_cannot_be_asked(
@@ -379,13 +379,13 @@ async def test_this_machines_own_address_is_this_machine() -> None:
         (("status",), "--node"),
         (("status", "--node", "somewhere"), "has no port"),
         (("status", "--node", "a:1,,b:2"), "has no port"),
-        (("members", "--node", "a:1", "--timeout", "0"), "no number of seconds above 0"),
-        (("members", "--node", "a:1", "--timeout", "nan"), "no number of seconds above 0"),
+        (("members", "--node", "a:1", "--timeout", "0"), "not a number of seconds above 0"),
+        (("members", "--node", "a:1", "--timeout", "nan"), "not a number of seconds above 0"),
         (("members", "--node", "a:1", "--timeout", "2592000"), "give 1000000 seconds at most"),
         (("statsu", "--node", "a:1"), "did you mean status?"),
         (("members", "--node", "a:1", "--cluster", ""), "1 to 255 bytes"),
         (("transfer", "0", "--node", "a:1"), "from 1 to"),
-        (("transfer", "-1", "--node", "a:1"), "no node's id"),
+        (("transfer", "-1", "--node", "a:1"), "not a node's id"),
         (("snapshot", "1", "--node", "a:1"), "unrecognized arguments"),
     ],
 )

@@ -239,7 +239,7 @@ async def test_it_says_what_may_be_lost_and_asks(raft_cluster: Any, tmp_path: pa
 def test_what_is_no_data_directory_is_left_alone(tmp_path: pathlib.Path) -> None:
     said = command("recover", "--yes", str(tmp_path))
     assert said.returncode == Status.UNREADABLE
-    assert "no node's data directory" in said.stderr
+    assert "not a node's data directory" in said.stderr
     assert list(tmp_path.iterdir()) == []
     assert command("recover", "--json", str(tmp_path)).returncode == Status.USAGE
 

@@ -274,7 +274,7 @@ def test_what_cannot_start_says_so_and_may_be_tried_again(tmp_path: pathlib.Path
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         for listen, http_listen, more, said in (
             (address, "127.0.0.1:0", "", f"listen = '{address}': cannot be bound"),
-            ("127.0.0.1:0", address, "", f"http.listen = '{address}' cannot be had (Address already in use)"),
+            ("127.0.0.1:0", address, "", f"http.listen = '{address}' cannot be used (Address already in use)"),
             ("0.0.0.0:0", "127.0.0.1:0", "", "encrypt it with the section [tls]"),
             ("0.0.0.0:0", "127.0.0.1:0", TLS, 'tls.cert = "a.pem": the file cannot be read'),
         ):

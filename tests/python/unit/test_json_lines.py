@@ -52,8 +52,8 @@ def test_what_has_no_form_is_refused(value: object) -> None:
         ({"$bytes": "a"}, "base64|padding|characters"),
         ({"$bytes": 5}, "of another type"),
         ({"$time": "yesterday"}, "yesterday"),
-        ({"$float": "5"}, "is no form"),
-        ({"$price": 5}, "is no form"),
+        ({"$float": "5"}, "is not a form"),
+        ({"$price": 5}, "is not a form"),
         ({"$dict": 5}, "of another type"),
         ({"$bytes": "aGk=", "a": 1}, "beside other keys"),
     ],
@@ -73,13 +73,13 @@ def test_a_file_is_read_as_an_editor_has_saved_it(encoding: str, end: str) -> No
 @pytest.mark.parametrize(
     ("second", "reason"),
     [
-        (b'{"a": 1', "line 2: it is no JSON"),
+        (b'{"a": 1', "line 2: it is not JSON"),
         (b"[1]", "line 2: it must be an object"),
         (b'{"a": NaN}', r'line 2: .* write \{"\$float": "nan"\}'),
         (b'{"a": -Infinity}', r'line 2: .* write \{"\$float": "-inf"\}'),
         (b'{"a": 1, "a": 2}', "line 2: .* a key stands twice"),
         (b'{"a": "\xfc"}', "line 2: it is not in UTF-8: save the file as UTF-8"),
-        (b"[" * 100_000, "line 2: it is no JSON"),
+        (b"[" * 100_000, "line 2: it is not JSON"),
     ],
 )
 def test_what_is_wrong_is_said_with_its_line(second: bytes, reason: str) -> None:

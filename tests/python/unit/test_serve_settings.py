@@ -76,12 +76,12 @@ def test_a_node_by_name_fills_its_name_in() -> None:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("[node", "it is no TOML: "),
+        ("[node", "it is not TOML: "),
         ("[nodes]", "there is no section [nodes]: did you mean node?"),
         ("[zzz]", "there is no section [zzz]: there are node, http, log, tls, config, objects"),
         ("node = 1", "node is a section: write [node]"),
         (f"{NODE}[config]\nelection_timeot = 1", "[config] has no key election_timeot: did you mean election_timeout?"),
-        (f"{NODE}election_timeout = 1", "[node] has no key election_timeout: it belongs into [config]"),
+        (f"{NODE}election_timeout = 1", "[node] has no key election_timeout: it belongs in [config]"),
         ("[node]\nid = 1", "[node] has no data_dir"),
         ('[node]\ndata_dir = "x"', "it does not say which node this is: add --id"),
         ('[node]\nid = 1\ndata_dir = "{name}"', "data_dir = '{name}' has a {name}, and this node has no name"),
@@ -160,7 +160,7 @@ def test_the_command_names_the_file(tmp_path: pathlib.Path) -> None:
     file = tmp_path / "node.toml"
     for text, said in (
         (None, "node.toml cannot be read: No such file or directory; --config takes a file such as"),
-        (b"\xff", "node.toml cannot be read: it is no text in UTF-8"),
+        (b"\xff", "node.toml cannot be read: it is not text in UTF-8"),
         (b"[nod]", "node.toml: there is no section [nod]"),
         (b'[node]\nid = 7\nmembers = {1 = "127.0.0.1:7401"}\ndata_dir = "x"', "node.toml: id = 7 is not in members"),
     ):

@@ -37,7 +37,7 @@ pub fn check_place(file: &Path) -> Result<(), BackupError> {
     if !MAGIC.starts_with(&begin) {
         return Err(BackupError::new(
             file,
-            "it holds something else than a backup, so it is not overwritten: name another file",
+            "it holds something other than a backup, so it is not overwritten: name another file",
         ));
     }
     let folder = folder_of(file);

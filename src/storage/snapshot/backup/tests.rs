@@ -96,8 +96,8 @@ fn damage_anywhere_in_a_backup_with_groups_is_noticed() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 4;
         let error = refused(&damaged);
-        assert!(error.contains("no whole backup") || error.contains("has format"), "byte {at}: {error}");
-        assert!(refused(&bytes[..at]).contains("no whole backup"), "cut at {at}");
+        assert!(error.contains("not a complete backup") || error.contains("has format"), "byte {at}: {error}");
+        assert!(refused(&bytes[..at]).contains("not a complete backup"), "cut at {at}");
     }
     // The files of two groups have changed places.
     let (begin, end) = (first.1.len(), bytes.len() - first.1.len() - five.1.len() - six.1.len());
@@ -161,7 +161,7 @@ fn what_is_no_backup_is_neither_read_nor_replaced() {
     let (home, (_, bytes)) = (tempfile::tempdir().unwrap(), snapshot());
     let file = home.path().join("letter");
     for (content, reason) in [
-        (b"Dear Ann, this is a letter, and by no means anything else".as_slice(), "it is no snapshot file"),
+        (b"Dear Ann, this is a letter, and by no means anything else".as_slice(), "it is not a snapshot file"),
         (&bytes[..bytes.len() - 1], "it is incomplete"),
         (b"", "it is incomplete"),
     ] {
