@@ -195,6 +195,8 @@ impl Command {
         Self::with_extension([of.client, of.number, of.floor].map(u64::to_le_bytes).as_flattened(), kind, payload)
     }
 
+    // Inlined, so that a command without an extension block does not pay for copying an empty one.
+    #[inline(always)]
     fn with_extension(extension: &[u8], kind: CommandKind, payload: &[u8]) -> Self {
         let mut bytes = Vec::with_capacity(HEADER_LEN + extension.len() + payload.len());
         bytes.resize(HEADER_LEN, 0);
