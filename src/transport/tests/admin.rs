@@ -140,7 +140,7 @@ fn a_refused_tool_gets_the_reason() {
         let cases = [
             (Hello { cluster: "other".into(), ..tool() }, RefusalCode::Cluster, "\"other\""),
             (Hello { to: 2, ..tool() }, RefusalCode::WrongNode, "node 2"),
-            (Hello { from: 3, ..tool() }, RefusalCode::Malformed, "no node"),
+            (Hello { from: 3, ..tool() }, RefusalCode::Malformed, "not a node"),
         ];
         for (hello, code, expected) in cases {
             let (_, kind, body) = ByHand::handshake_with(&node, hello).await;

@@ -127,7 +127,7 @@ async def test_what_stands_in_the_way_is_said_and_stays(
     async with raft_cluster(1, Adder) as cluster:
         node = await cluster.leader()
         for file, reason in (
-            (letter, "holds something else"),
+            (letter, "holds something other"),
             (folder, "is a directory"),
             (tmp_path / "a/b", "make it"),
         ):

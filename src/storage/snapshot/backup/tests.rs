@@ -171,7 +171,7 @@ fn what_is_no_backup_is_neither_read_nor_replaced() {
     }
     fs::write(&file, b"Dear Ann").unwrap();
     for (place, reason) in [
-        (file.clone(), "something else"),
+        (file.clone(), "something other"),
         (home.path().to_path_buf(), "is a directory"),
         (home.path().join("none/monday"), "no such directory"),
         (PathBuf::from("/dev/null"), "is not a regular file"),
