@@ -203,6 +203,8 @@ pub struct Ending {
     pub replicas: usize,
     /// Groups whose members have lost their majority, although the cluster has not.
     pub lost: BTreeSet<GroupId>,
+    /// Members with a replica of a lost group. They cannot leave it, so their removal waits (rule G2).
+    pub in_lost_groups: BTreeSet<NodeId>,
 }
 
 /// The applied index of each group, and a hash of its state.

@@ -470,6 +470,15 @@ impl World {
             }
         };
         let lost = self.lost_groups(&newest, &healthy);
-        Ending { healthy, recovers, removed_and_runs, without_a_vote, groups, replicas, lost }
+        let in_lost_groups = self.members_in(&lost, &newest);
+        Ending { healthy, recovers, removed_and_runs, without_a_vote, groups, replicas, lost, in_lost_groups }
+    }
+
+    /// The members that have a replica of one of these groups, according to the table of a running node.
+    fn members_in(&self, groups: &BTreeSet<GroupId>, newest: &Newest) -> BTreeSet<NodeId> {
+        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        let tables = processes.map(|process| process.node.replica.engine.groups());
+        let rows = tables.flat_map(|table| groups.iter().filter_map(|group| table.get(*group))).collect::<Vec<_>>();
+        newest.membership.members.keys().copied().filter(|id| rows.iter().any(|row| row.is_on(*id))).collect()
     }
 }

@@ -1,9 +1,11 @@
 //! Every call ends: by its deadline, or when its node ends. A call without a deadline ends once the cluster has
-//! recovered.
+//! recovered, unless it removes a member of a group that has lost its majority.
 
 use std::collections::BTreeMap;
 
 use super::{Checker, Scene, Verdict};
+use crate::engine::membership::Change;
+use crate::engine::NodeId;
 use crate::sim::clock::{Time, SECOND};
 use crate::sim::event::{ChangeEnded, Ended, Ending, MachineEvent, Stopped};
 use crate::sim::network::{MachineId, REMOTES};
@@ -17,6 +19,8 @@ pub struct Awaits {
     /// When a process or its application last continued after a pause.
     ran_again: BTreeMap<MachineId, Time>,
     closed: BTreeMap<MachineId, bool>,
+    /// Calls that remove a member, and that member.
+    removals: Vec<(u64, NodeId)>,
 }
 
 impl Awaits {
@@ -52,10 +56,15 @@ impl Checker for Awaits {
             MachineEvent::WasHeldUp => {
                 self.ran_again.insert(scene.machine, scene.now);
             }
-            MachineEvent::Called { call, deadline, .. }
-            | MachineEvent::CalledForLeader { call, deadline }
-            | MachineEvent::CalledForChange { call, deadline, .. } => {
+            MachineEvent::Called { call, deadline, .. } | MachineEvent::CalledForLeader { call, deadline } => {
                 self.open.insert(*call, (scene.machine, *deadline));
+            }
+            MachineEvent::CalledForChange { call, deadline, changes } => {
+                self.open.insert(*call, (scene.machine, *deadline));
+                self.removals.extend(changes.iter().filter_map(|change| match change {
+                    Change::Remove(id) => Some((*call, *id)),
+                    _ => None,
+                }));
             }
             MachineEvent::ChangeCallEnded { call, how } => return self.ended(scene, *call, **how == ChangeEnded::Lost),
             MachineEvent::CallEnded { call, how } => return self.ended(scene, *call, *how == Ended::Lost),
@@ -68,8 +77,11 @@ impl Checker for Awaits {
     fn end(&mut self, ending: &Ending) -> Verdict {
         let is_healthy =
             |machine: &MachineId| *machine >= REMOTES || ending.healthy.iter().any(|(healthy, _)| healthy == machine);
+        let must_wait =
+            |call: &u64| self.removals.iter().any(|(of, id)| of == call && ending.in_lost_groups.contains(id));
         for (call, (machine, deadline)) in &self.open {
-            if deadline.is_some_and(|deadline| deadline < 58 * SECOND) || (ending.recovers && is_healthy(machine)) {
+            let can_end = ending.recovers && is_healthy(machine) && !must_wait(call);
+            if can_end || deadline.is_some_and(|deadline| deadline < 58 * SECOND) {
                 return Err(format!("call {call} on machine {machine} never ended; its deadline was {deadline:?}"));
             }
         }
