@@ -606,7 +606,7 @@ def test_what_makes_no_sense_is_refused() -> None:
     machine = Stock()
     with pytest.raises(ValueError, match="2 to 9"):
         Simulation(1, 1, Stock, command=NUMBERS)
-    with pytest.raises(ValueError, match="must be one at least"):
+    with pytest.raises(ValueError, match="give at least one"):
         Simulation(1, 3, Stock, command=[])
     with pytest.raises(ValueError, match="between 0 and"):
         Simulation(-1, 3, Stock, command=NUMBERS)
