@@ -697,7 +697,7 @@ fn a_sender_that_breaks_the_protocol_is_refused_and_costs_little() {
             (damaged, "checksum"),
             (empty, "contains no data"),
             (data(1, b"some"), "offset 1 instead of 0"),
-            (data(u64::MAX, b"some"), "where 0"),
+            (data(u64::MAX, b"some"), "instead of 0"),
             (data(0, &[0; 501]), "beyond the 500 bytes"),
             (begin(&good), "SnapshotBegin"),
             (encode_offset(1, 5), "SnapshotOffset"),
