@@ -338,6 +338,15 @@ def test_when_a_key_runs_out() -> None:
         replicas.apply(Dict[int].put.encode("it", "a", 1, ttl=0))
 
 
+def test_a_deleted_key_does_not_expire() -> None:
+    replicas = alone(Dict[int])
+    replicas.apply(Dict[int].put.encode("it", "a", 1, ttl=5))
+    replicas.apply(Dict[int].put.encode("it", "b", 2, ttl=6))
+    assert replicas.apply(Dict[int].delete.encode("it", "a"))
+    replicas.pass_time(7)
+    assert ask(replicas.target("it"), "keys") == []
+
+
 @pytest.mark.asyncio
 async def test_an_entry_that_changes_many_keys_is_one_update(cluster: Cluster[Any]) -> None:
     one, two, _ = dicts(cluster)
@@ -644,6 +653,16 @@ def test_the_order_of_a_queue() -> None:
     assert replicas.apply(Queue[str].done.encode("it", soon.lease))
 
 
+def test_the_lease_of_a_finished_item_does_not_expire(caplog: pytest.LogCaptureFixture) -> None:
+    replicas = alone(Queue[str])
+    replicas.apply(Queue[str].put.encode("it", "one"))
+    job = replicas.apply(Queue[str].take.encode("it", 5.0))
+    assert replicas.apply(Queue[str].done.encode("it", job.lease))
+    replicas.pass_time(6)
+    assert replicas.apply(Queue[str].take.encode("it")) is None
+    assert not caplog.records
+
+
 def test_a_full_queue_takes_no_more() -> None:
     replicas = alone(lambda: Queue[str](maxsize=2))
     for item in ("one", "two"):
@@ -739,7 +758,7 @@ def test_an_item_that_fails_too_often_is_set_aside() -> None:
     assert replicas.apply(Queue[str].retry_failed.encode("it")) == 0
 
 
-def test_a_queue_as_the_former_build_knew_it() -> None:
+def test_a_queue_as_the_former_build_knew_it(caplog: pytest.LogCaptureFixture) -> None:
     """What stands in its log, and what its clients send, comes to what it came to there."""
     replicas = alone(lambda: Queue[str](maxsize=1, attempts=1))
 
@@ -754,6 +773,8 @@ def test_a_queue_as_the_former_build_knew_it() -> None:
     second = former("take", 5.0)
     assert second.item == "one"
     assert former("give_back", second.lease)
+    replicas.pass_time(6)
+    assert not caplog.records
     assert former("take", 5.0).item == "one"
     assert not replicas.target("it")._failed
 
