@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -13,7 +12,7 @@ import pytest
 import aioraft
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder, Kept
+from machines import Adder, Kept, Lagging
 from rooms import Room, groups_of, open_on_all
 from waiting import until
 
@@ -270,14 +269,6 @@ async def test_without_a_majority_open_and_remove_end_with_their_deadline(raft_c
         assert (await here.open("lobby", timeout=0.1)).name == "lobby"  # this node knows it
         cluster.heal()
         assert await (await here.open("cellar")).state.say("hello") == 1
-
-
-class Lagging(Adder):
-    pause_s = 0.0
-
-    def apply(self, entry: aioraft.Entry) -> int:
-        time.sleep(self.pause_s)
-        return super().apply(entry)
 
 
 async def test_a_removal_that_a_closed_node_had_not_applied_is_not_called_uncommitted(

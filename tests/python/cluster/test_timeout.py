@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import inspect
 import time
 from collections.abc import Awaitable, Callable
@@ -11,9 +12,10 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft.testing import Cluster
+from aioraft.testing import TEST_CONFIG, Cluster
 from documents import blocks
-from machines import Adder
+from machines import Adder, Lagging
+from waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -124,3 +126,15 @@ async def test_a_known_leader_needs_no_time() -> None:
     async with Cluster(1, Adder) as cluster:
         leader = await cluster.leader()
         assert (await leader.wait_for_leader(timeout=0)).leader == leader.id
+
+
+async def test_a_barrier_does_not_wait_beyond_its_deadline_for_a_state_machine_that_lags() -> None:
+    async with Cluster(1, Lagging, config=dataclasses.replace(TEST_CONFIG, max_unapplied_bytes=1024)) as cluster:
+        (node,) = cluster.nodes
+        node.state_machine.pause_s = 0.005
+        proposing = asyncio.create_task(node.propose_many([b"1"] * 2000, timeout=None))
+        await until(lambda: node.status().commit > 2000, "the commit")
+        with pytest.raises(aioraft.ReadTimeoutError):
+            await node.read_barrier(timeout=0.5)
+        node.state_machine.pause_s = 0
+        await proposing

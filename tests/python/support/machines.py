@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -19,6 +20,16 @@ class Adder(aioraft.StateMachine[int]):
             raise ValueError("told to fail")
         self.total += int(entry.data)
         return self.total
+
+
+class Lagging(Adder):
+    """Takes `pause_s` for each entry."""
+
+    pause_s = 0.0
+
+    def apply(self, entry: aioraft.Entry) -> int:
+        time.sleep(self.pause_s)
+        return super().apply(entry)
 
 
 class Kept(Adder):
