@@ -12,7 +12,7 @@ import pytest
 import aioraft
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
-from machines import Adder, Kept, Lagging
+from machines import Adder, Kept, Lagging, lag
 from rooms import Room, groups_of, open_on_all
 from waiting import until
 
@@ -279,7 +279,7 @@ async def test_a_removal_that_a_closed_node_had_not_applied_is_not_called_uncomm
         slow, other, _ = cluster.nodes
         await here.open("lobby")
         await there.open("lobby")
-        slow.state_machine.pause_s = 0.002
+        lag(slow, 0.002)
         await other.propose_many([b"1"] * 5000)
         removing = asyncio.create_task(here.remove("lobby"))
         await until(lambda: "lobby" not in there, "the removal on another node")

@@ -14,7 +14,7 @@ import pytest
 import aioraft
 from aioraft.testing import TEST_CONFIG, Cluster
 from documents import blocks
-from machines import Adder, Lagging
+from machines import Adder, Lagging, lag
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -131,10 +131,10 @@ async def test_a_known_leader_needs_no_time() -> None:
 async def test_a_barrier_does_not_wait_beyond_its_deadline_for_a_state_machine_that_lags() -> None:
     async with Cluster(1, Lagging, config=dataclasses.replace(TEST_CONFIG, max_unapplied_bytes=1024)) as cluster:
         (node,) = cluster.nodes
-        node.state_machine.pause_s = 0.005
+        lag(node, 0.005)
         proposing = asyncio.create_task(node.propose_many([b"1"] * 2000, timeout=None))
         await until(lambda: node.status().commit > 2000, "the commit")
         with pytest.raises(aioraft.ReadTimeoutError):
             await node.read_barrier(timeout=0.5)
-        node.state_machine.pause_s = 0
+        lag(node, 0)
         await proposing

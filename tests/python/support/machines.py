@@ -32,6 +32,11 @@ class Lagging(Adder):
         return super().apply(entry)
 
 
+def lag(node: aioraft.Node[int], pause_s: float) -> None:
+    assert isinstance(node.state_machine, Lagging)
+    node.state_machine.pause_s = pause_s
+
+
 class Kept(Adder):
     """The same, with snapshots."""
 
