@@ -699,7 +699,7 @@ impl Core {
 
     /// Handle the driver's completions. Called by the event loop.
     fn _drain(slf: &Bound<'_, Self>) -> PyResult<()> {
-        let _call = PythonCall::begin();
+        let Some(_call) = PythonCall::of_application() else { return Ok(()) };
         slf.get().check_owner()?;
         let (own, others) = (drain::run(slf), groups::drain(slf));
         // Also after an error, because the event loop may have called this for the last time.

@@ -73,7 +73,7 @@ impl TaskFuture {
 
     /// Resumes the task now. It runs until its next `await`.
     fn resume(this: &Bound<'_, Self>) -> PyResult<()> {
-        let _call = PythonCall::begin();
+        let Some(_call) = PythonCall::of_application() else { return Ok(()) };
         let py = this.py();
         let Some(Callback { function, context }) = this.get().shared.lock().task.take() else { return Ok(()) };
         context.call_method1(py, intern!(py, "run"), (function, this)).map(drop)

@@ -20,6 +20,8 @@ static CALLS: AtomicIsize = AtomicIsize::new(0);
 
 static IS_EXITING: AtomicBool = AtomicBool::new(false);
 
+static IS_WAITING: AtomicBool = AtomicBool::new(false);
+
 /// Exists while Rust calls Python code.
 #[must_use]
 pub struct PythonCall(());
@@ -29,6 +31,12 @@ impl PythonCall {
     pub fn begin() -> Self {
         CALLS.fetch_add(1, SeqCst);
         Self(())
+    }
+
+    /// Begins a call of the application's code, unless the exit is waiting. Otherwise a busy event loop would begin the
+    /// next call before the exit has seen the end of the last one.
+    pub fn of_application() -> Option<Self> {
+        (!IS_WAITING.load(SeqCst)).then(Self::begin)
     }
 }
 
@@ -82,6 +90,7 @@ impl Drop for WaitForCalls {
             return;
         }
         IS_EXITING.store(true, SeqCst);
+        IS_WAITING.store(true, SeqCst);
         let until = Instant::now() + WAIT_MAX;
         // The last check is made with the GIL, which this thread then keeps until the interpreter finalizes.
         Python::try_attach(|py| {
@@ -89,5 +98,7 @@ impl Drop for WaitForCalls {
                 py.detach(|| std::thread::sleep(Duration::from_millis(1)));
             }
         });
+        // A program can also run the handlers itself, and continue.
+        IS_WAITING.store(false, SeqCst);
     }
 }

@@ -270,7 +270,8 @@ def end_while_sleeping(kind: str, work: Callable[[Callable[[Any], None]], Awaita
 @PROGRAMS.add
 def apply_in_a_daemon_thread(kind: str) -> None:
     async def work(sleep: Callable[[Any], None]) -> None:
-        await propose_for_ever(await started(Scripted(sleep)))
+        core = await started(Scripted(sleep))
+        await core.propose_many([b"x"] * 2000, None)
 
     end_while_sleeping(kind, work)
 
@@ -278,9 +279,11 @@ def apply_in_a_daemon_thread(kind: str) -> None:
 @PROGRAMS.add
 def resumed_task_in_a_daemon_thread(kind: str) -> None:
     async def work(sleep: Callable[[Any], None]) -> None:
-        core = await started()
-        while True:
+        async def propose() -> None:
             sleep(await core.propose_in_task(b"x", None))
+
+        core = await started()
+        await asyncio.gather(*(propose() for _ in range(2000)))
 
     end_while_sleeping(kind, work)
 
