@@ -383,14 +383,24 @@ def _stand_guard(guarded: int, grace: float, reading: int, not_kept: tuple[int, 
         for descriptor in range(3):  # the guard must not keep open a pipe that reads the command's output
             os.dup2(nothing, descriptor)
         os.read(reading, 1)  # nothing is ever written: this returns when the pipe is closed
-        os.kill(guarded, signal.SIGTERM)
         deadline = time.monotonic() + grace
-        while time.monotonic() < deadline:
-            time.sleep(_GUARD_POLL_S)
-            os.kill(guarded, 0)  # raises once the command has ended, before another process can get its id
-        os.kill(guarded, signal.SIGKILL)
+        # On Linux the command's first process has just got SIGTERM. Some programs quit at once if they get a second.
+        if sys.platform != "linux" or _has_ended_by(abs(guarded), deadline):
+            os.kill(guarded, signal.SIGTERM)
+        if not _has_ended_by(guarded, deadline):
+            os.kill(guarded, signal.SIGKILL)
     finally:
         os._exit(0)
+
+
+def _has_ended_by(guarded: int, deadline: float) -> bool:
+    try:
+        while time.monotonic() < deadline:
+            time.sleep(_GUARD_POLL_S)
+            os.kill(guarded, 0)
+    except ProcessLookupError:
+        return True
+    return False
 
 
 HOLDERS = 5000

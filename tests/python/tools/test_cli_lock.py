@@ -178,6 +178,26 @@ async def test_the_command_ends_when_what_holds_the_lock_is_killed(
             assert await process.wait() == 0  # and so does the guard
 
 
+COUNTS_SIGNALS = """
+import signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+print("runs", flush=True)
+while True:
+    print(signal.sigwait([signal.SIGTERM]).name, flush=True)
+"""
+
+
+async def test_the_command_gets_one_sigterm_when_what_holds_the_lock_is_killed(raft_cluster: RaftCluster) -> None:
+    async with raft_cluster(1, Adder) as cluster:
+        (node,) = cluster.nodes
+        async with running(*under(node, sys.executable, "-c", COUNTS_SIGNALS)) as process:
+            assert process.stdout is not None
+            assert await process.stdout.readline() == b"runs\n"
+            process.kill()
+            # On a busy machine SIGKILL can come before the first line.
+            assert await process.stdout.read() in (b"SIGTERM\n", b"")
+
+
 async def test_who_is_elected_is_seen_by_the_nodes(raft_cluster: RaftCluster) -> None:
     async def stand() -> None:
         async with node.election("backup"):
