@@ -184,7 +184,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._metadata = check_metadata(metadata)
         if self._metadata is not None and self._seeds is not None:
             if "name" in self._metadata:
-                raise ConfigError('metadata has a "name", which is where the others find what name= says: leave it out')
+                raise ConfigError('the key "name" in metadata is reserved for the value of name=: leave it out')
             check_metadata({**self._metadata, "name": self._seeds.name})  # the log stores both in one entry
         self._starting = False
         self._is_memory_meant = False  # set by aioraft.testing
@@ -394,7 +394,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         await lobby.state.say("hello")
         ```
 
-        `make` returns the initial state of a group, and is called on every node for each group: the class of a
+        `make` returns the initial state of a group, and is called on each node that has a copy. It is the class of a
         replicated object, or of a state machine with snapshots. Call `groups` once for each kind, on every node, before
         or after its start. Until a running node has called it, the groups of this kind lack one copy of their state,
         and commands of their replicated objects wait.

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slog_record_keeps_its_fields_and_its_news_is_for_debugging() {
+    fn a_slog_record_keeps_its_fields_and_info_becomes_debug() {
         let queue = queue(10);
         let logger = slog::Logger::root(RaftDrain(Arc::clone(&queue)), slog::o!("raft_id" => 7));
         slog::info!(logger, "became leader at term {}", 5; "term" => 5);

@@ -29,7 +29,7 @@ pub struct NodeOptions {
     pub tuning: Tuning,
     /// Whether the state machine has snapshots. Without them, the log is never compacted.
     pub takes_snapshots: bool,
-    /// Whether the application has replicated objects.
+    /// Whether the application also gets the commands of replicated objects, and notes. `aioraft.Node` always sets it.
     pub has_objects: bool,
     /// The index and term of the last entry that a durable state machine contains (rule D2).
     pub durable_applied: Option<(u64, u64)>,
@@ -51,7 +51,7 @@ pub struct NodeOptions {
 pub struct Joins {
     /// The node's name. When it gets its vote, a former member of this name is removed.
     pub name: String,
-    /// The identity for a new data directory, which the cluster knows already.
+    /// The identity to give the data directory; `None` if the directory already belongs to this member.
     pub identity: Option<Identity>,
 }
 

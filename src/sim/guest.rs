@@ -36,11 +36,11 @@ pub struct Visit {
     pub violation: Option<String>,
     /// Figures about the run.
     pub figures: RunFigures,
-    /// How often each kind of fault began.
+    /// How many faults of each kind were planned.
     pub faults: Vec<(&'static str, u64)>,
     /// What happened, if `record` was set.
     pub transcript: Vec<String>,
-    /// How long the run lasted, in virtual seconds.
+    /// The planned length of the run, in virtual seconds.
     pub seconds: u64,
 }
 

@@ -345,7 +345,7 @@ impl World {
     fn watch_changes(&mut self, machine: MachineId, process: &Process, changes: &[Change]) {
         let id = process.id;
         self.trace.note(self.now, &[22, machine as u64], || format!("node {id}: by itself {changes:?}"));
-        // A member with `leaves_since` is not displaced: the operator has removed it, and it leaves its groups first.
+        // A member with `leaves_since` does not count: its removal was requested before, and it is leaving its groups.
         // A new leader may have applied its removal in this same round.
         let members = &process.node.replica.engine.membership().members;
         let leaves = |id: &NodeId| members.get(id).is_none_or(|member| member.leaves_since > 0);
@@ -395,7 +395,7 @@ impl World {
                 let fsync = self.rng.u64(300..3000) * MS;
                 self.machines[machine].faults.slow_disk = Some((fsync, self.now + fsync));
                 if self.plan.edition >= 21 {
-                    // By then, the application may have restored a snapshot whose installation is not durable yet.
+                    // At this crash the application may have restored a snapshot whose installation is not durable.
                     process.fate.crash = Some((self.rng.u32(0..200), Crash::PowerLoss));
                     process.fate.down = self.rng.u64(50..800) * MS;
                 }

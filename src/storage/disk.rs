@@ -33,9 +33,9 @@
 //! 2. If it writes again after the disk was full, the directory cannot be opened any more. So `disk/files.rs` refuses
 //!    all writes after the first failure.
 //! 3. It silently cuts the log at the first damage. The guard and the sequence number detect that (`disk/guard.rs`).
-//!    One gap remains: damage to data that was synced after the last update of the guard (100 ms, or ten times the
-//!    duration of an update) looks like the torn end of the log. A kill loses no data, and neither does power loss if
-//!    the disk obeys fsync.
+//!    One gap remains: damage to data that was synced after the last update of the guard looks like the torn end of
+//!    the log. The guard is updated every 100 ms; on a slow disk, the pause is ten times as long as the last update
+//!    took. A kill loses no data, and neither does power loss if the disk obeys fsync.
 //! 4. If a file in the middle is missing, it silently drops all files before it. The files are checked before
 //!    raft-engine opens them, and each group's recovered entries are compared with its bounds.
 //! 5. It accepts entries with a gap, and can then not open the log. `GroupState::apply` refuses them before the write.
@@ -411,7 +411,7 @@ fn read_group(store: &Store, group: GroupId) -> Result<GroupState, StorageError>
     let state = records::read_group(&store.log, group, &scan(store, group)?)?;
     let (truncated, last) = (state.truncated.0, state.last_index);
     let span = store.peek(|engine| engine.first_index(group).zip(engine.last_index(group)));
-    // Entries up to the truncation can come back if a purge has dropped the command that removed them.
+    // Truncated entries can reappear if a purge has deleted the file with raft-engine's record of the truncation.
     let whole = match span.filter(|(_, found)| *found > truncated) {
         Some((first, found)) => first <= truncated.saturating_add(1) && found == last,
         None => last == truncated,

@@ -325,7 +325,7 @@ def compare_with_second_process(item: pytest.Item, seed: int, simulations: list[
         if done.returncode == 0 and not file.exists():
             warnings.warn(
                 "the second process has skipped this test, so its results were not compared: it gets no options of "
-                "conftest.py, nor PYTEST_ADDOPTS (`--raft-once` leaves it out)",
+                "conftest.py, nor PYTEST_ADDOPTS (`--raft-once` omits the second run)",
                 pytest.PytestWarning,
                 stacklevel=2,
             )

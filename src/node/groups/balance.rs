@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(cluster.transfers.len(), moves, "none goes back to the node that is meant to lead it");
         cluster.groups.values_mut().for_each(|it| it.0 = 0.1);
         cluster.run(60);
-        assert!(cluster.groups.values().all(|it| it.2 == 1), "without load, only the number counts");
+        assert!(cluster.groups.values().all(|it| it.2 == 1), "idle groups return to their preferred leader");
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `election`, `append_only`, `matching`, `completeness`, `safety` | the five properties of figure 3 |
 //! | `followers`, `voters`, `deposed` | the leader's record of its followers, majorities, and needless elections |
-//! | `exactly_once`, `outcomes`, `acknowledged`, `awaits` | each call ends, takes effect at most once, and says so |
+//! | `exactly_once`, `outcomes`, `acknowledged`, `awaits` | a call ends, acts at most once, and reports its outcome |
 //! | `linearizability`, `linearizable` | the history of each object, and the search that decides it |
 //! | `digests`, `commits`, `time` | equal state on all replicas, `commits()`, and replicated time |
 //! | `members`, `incarnations` | membership changes, and `aioraft recover` |

@@ -30,7 +30,7 @@ def test_what_is_no_metadata_is_refused_at_once(metadata: object, says: str) -> 
 
 def test_a_name_is_given_as_such() -> None:
     by_name = {"id": None, "members": None, "name": "a", "seeds": ["a:1"], "bootstrap_expect": 1}
-    with pytest.raises(aioraft.ConfigError, match="what name= says: leave it out"):
+    with pytest.raises(aioraft.ConfigError, match="the value of name=: leave it out"):
         node(**by_name, metadata={"name": "b"})
     node(**by_name, metadata={"zone": "z" * 4087})
     with pytest.raises(aioraft.ConfigError, match="metadata has 4097 bytes"):
