@@ -229,6 +229,9 @@ impl Engine {
         self.apply(committed)?;
         if self.membership().version != version {
             self.writes.members = Some(number);
+            // An earlier change may have become durable in this poll. The node would handle that effect with the
+            // members as they are now, which are not durable.
+            self.effects.retain(|effect| !matches!(effect, Effect::Membership));
         }
         Ok(())
     }

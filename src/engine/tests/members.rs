@@ -486,6 +486,26 @@ fn a_change_takes_effect_once_though_it_is_sent_again() {
 }
 
 #[test]
+fn a_change_is_not_published_together_with_an_earlier_one_that_is_durable() {
+    let mut world = World::led_by(1, 1);
+    let before = world.machine(1).published.len();
+    for id in [2, 3] {
+        let member = Member { address: format!("x:{id}"), ..Member::default() };
+        world.machine(1).engine.handle_change(id, &[Change::AddLearner { id, member }], false, u64::MAX);
+        world.poll(1);
+        // The second time, this makes the first change's commit index durable, and commits the second change.
+        world.sync(1);
+        world.poll(1);
+        assert!(world.machine(1).engine.membership().members.contains_key(&id));
+        assert_eq!(world.machine(1).published.len(), before, "a crash could lose the commit of node {id}");
+    }
+    world.sync(1);
+    world.poll(1);
+    let version = world.machine(1).engine.membership().version;
+    assert_eq!(world.machine(1).published[before..], [version]);
+}
+
+#[test]
 fn every_id_that_a_founder_can_have_can_be_added_and_removed() {
     const HIGHEST: NodeId = (1 << 63) - 1;
     let mut world = World::led_by(1, 3);
