@@ -245,7 +245,12 @@ class Coordinates(abc.ABC):
 
     def _leave_own_locks(self) -> list[str]:
         """Release the locks of the current task, because that task closes this node or client; return their names."""
-        return [] if self._held is None else self._held.give_up_own()
+        own = [] if self._held is None else self._held.give_up_own()
+        return [*own, *(name for group in self._open_groups() for name in group._leave_own_locks())]
+
+    def _open_groups(self) -> Iterable[Coordinates]:
+        """Return the groups that close together with this node or client."""
+        return ()
 
     async def _leave_locks(self) -> float:
         """Release all locks, in half of `Config.close_timeout` at most; return how much of that timeout is left."""

@@ -168,10 +168,6 @@ class Client(Calls[Any]):
     def _open_groups(self) -> list[RemoteGroup[Any]]:
         return [group for groups in self._groups for group in groups._connections.all_open()]
 
-    def _leave_own_locks(self) -> list[str]:
-        of_groups = (name for group in self._open_groups() for name in group._leave_own_locks())
-        return [*super()._leave_own_locks(), *of_groups]
-
     @property
     def id(self) -> int:
         """The id of the client's session, as in `Leader.id`. It changes when the session expires."""

@@ -8,7 +8,7 @@ import os
 import shutil
 import socket
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Never, Required, TypedDict, TypeVar, Unpack, overload
 
 from ._calls import ReplicaCalls, wait_uninterrupted
@@ -16,7 +16,7 @@ from ._changes import ChangesMembers, check_metadata
 from ._config import Config, check_cluster, check_data_dir, check_id, check_members, check_reachable, check_socket_path
 from ._core import Core, Faults
 from ._errors import ConfigError, NodeClosedError, RaftError, WrongLoopError
-from ._groups import Groups, NodeGroups
+from ._groups import Group, Groups, NodeGroups
 from ._metrics import Metrics
 from ._pacing import paced_calls
 from ._start import (
@@ -431,8 +431,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
     def _unfinished(self) -> set[asyncio.Task[None]]:
         return super()._unfinished().union(*(group._unfinished() for group in self._groups))
 
-    def _leave_own_locks(self) -> list[str]:
-        return [*super()._leave_own_locks(), *(name for group in self._groups for name in group._leave_own_locks())]
+    def _open_groups(self) -> Iterable[Group[Any]]:
+        return self._groups
 
     # About the node
 
