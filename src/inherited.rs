@@ -32,8 +32,9 @@ pub(crate) fn mark(socket: &impl AsFd) {
 /// Their descriptors then refer to `/dev/null`. So the objects in the child's memory that own a descriptor can close it
 /// later, without closing another file that has reused the number.
 ///
-/// # Errors The system does not list the descriptors, or has no `/dev/null`: then nothing is closed. Or a descriptor
-/// cannot be replaced: then the remaining ones stay open.
+/// # Errors
+/// The system does not list the descriptors, or has no `/dev/null`: then nothing is closed. Or a descriptor cannot be
+/// replaced: then the remaining ones stay open.
 pub fn release_files(files: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
     let nothing = File::options().read(true).write(true).open("/dev/null")?;
     let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());

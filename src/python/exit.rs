@@ -18,8 +18,10 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The number of [`PythonCall`]s. It is negative in a child that was forked inside of one.
 static CALLS: AtomicIsize = AtomicIsize::new(0);
 
+/// Set for good when the exit begins to wait: see [`attach`].
 static IS_EXITING: AtomicBool = AtomicBool::new(false);
 
+/// Set only while the exit waits: see [`PythonCall::of_application`].
 static IS_WAITING: AtomicBool = AtomicBool::new(false);
 
 /// Exists while Rust calls Python code.

@@ -246,7 +246,7 @@ class Under:
         return self._reap()
 
     async def end(self) -> None:
-        """Ask the command to end, and kill it after the time of grace."""
+        """Ask the command to end, and kill it after `grace` seconds."""
         self.send(signal.SIGTERM)
         try:
             async with asyncio.timeout(self._grace):
@@ -355,7 +355,8 @@ def end_with_parent() -> None:
 class OrphanGuard:
     """A process that ends the command if their parent ends without having called `close`.
 
-    It sends SIGTERM to `guarded`, a process id or a negated process group id, and SIGKILL after `grace` seconds.
+    `guarded` is a process id, or a negated process group id. It gets SIGTERM, and SIGKILL after `grace` seconds. On
+    Linux the kernel signals the command's first process, and the others get SIGTERM only once that one has ended.
     Create it while the parent has only one thread.
     """
 
