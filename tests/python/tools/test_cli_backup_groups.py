@@ -130,7 +130,7 @@ async def test_groups_that_come_go_and_change_meanwhile(
             before = [it[-1] if it else 0 for it in done]
             file = str(tmp_path / str(number))
             await typed("backup", file, "--node", cluster.nodes[number % 3].address)
-            most = [it[-1] + 1 for it in done]
+            most = [it[-1] + 1 if it else 1 for it in done]
             restored = json.loads(await typed("restore", file, str(tmp_path / f"new-{number}"), "--json"))
             assert restored["groups_without_copy"] == []
             with reserved_addresses(1) as members:
