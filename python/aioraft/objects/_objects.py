@@ -152,11 +152,8 @@ class Objects(StateMachine[Any]):
 
     def __init__(self, objects: Mapping[str, Replicated], state_machine: StateMachine[Any] | None = None) -> None:
         """Raises `ConfigError` if an object cannot be replicated, or belongs to a node already."""
-        names: dict[int, str] = {}
         for name, target in check_objects(objects).items():
             check_target(name, target)
-            if (first := names.setdefault(id(target), name)) != name:
-                raise ConfigError(f"objects[{name!r}] is the same object as objects[{first!r}]: make one for each name")
         self.targets = dict(sorted(objects.items()))
         if state_machine is not None:
             _check_beside(state_machine)
@@ -461,6 +458,7 @@ class State:
         head = decode(beginning[len(_BEGINNING) :])
         self._known_commands.restore(head)
         entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
+        first_names: dict[int, str] = {}  # the rows of an object with several names are there for each name
         for chunk in chunks:
             match decode(chunk):
                 case ["object", name, alarm, changed]:
@@ -472,7 +470,8 @@ class State:
                 case ["rows", name, table, keys, values]:
                     target = self._target(name)
                     _check_known(name, [table], target._schema().tables)
-                    getattr(target, table)._restore(keys, values)
+                    if first_names.setdefault(id(target), name) == name:
+                        getattr(target, table)._restore(keys, values)
                 case ["machine", is_whole]:
                     return entry, chunks, is_whole
                 case other:

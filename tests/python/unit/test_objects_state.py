@@ -464,9 +464,13 @@ def test_a_state_machine_needs_snapshots_of_its_own_kind() -> None:
             Objects({"it": Store()}, machine)
 
 
-def test_an_object_has_one_name() -> None:
-    with pytest.raises(aioraft.ConfigError, match=r"objects\['b'\] is the same object as objects\['a'\]"):
-        Objects(dict.fromkeys("ab", Store()))
+def test_an_object_with_two_names_is_restored_once() -> None:
+    taken, restored = Store(), Store()
+    first, second = Objects(dict.fromkeys("ab", taken)), Objects(dict.fromkeys("ab", restored))
+    taken.large["bolt"] = Item("bolt", [])
+    second.restore(iter(list(first.snapshot())))
+    assert list(restored.large) == ["bolt"]
+    assert restored.large._digest() == taken.large._digest()
 
 
 def test_an_object_belongs_to_one_node() -> None:
