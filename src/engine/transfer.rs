@@ -37,6 +37,9 @@ pub struct Transfers {
     committed: u64,
     /// This node closes, and tries to transfer leadership until this deadline.
     leaves_until: Option<u64>,
+    /// The voters to which this node has transferred leadership while it closes. Each gets it once: nodes that close
+    /// together would otherwise pass it back and forth.
+    successors: BTreeSet<NodeId>,
     /// This node is losing its vote, and transfers leadership to one of these voters first.
     aside: BTreeSet<NodeId>,
     election_ticks: usize,
@@ -108,10 +111,14 @@ impl Transfers {
         if voters.ids().iter().all(|voter| voter == self.id) {
             return Err("this node is the only voting member, so no other node can lead".into());
         }
-        match voters.ids().iter().any(|voter| voter != self.id && routes.contains(&voter)) {
+        match voters.ids().iter().any(|voter| self.may_succeed(voter) && routes.contains(&voter)) {
             true => Ok(()),
             false => Err("no other voting member is connected: try again once one is".into()),
         }
+    }
+
+    fn may_succeed(&self, voter: NodeId) -> bool {
+        voter != self.id && !self.successors.contains(&voter)
     }
 
     /// This node closes, and transfers leadership first if it leads. It gives up at `deadline_ns`.
@@ -154,6 +161,7 @@ impl Transfers {
         effects: &mut Vec<Effect>,
     ) {
         if let Some(over) = self.over(raw, routes, calls) {
+            self.successors.extend(over.iter().filter(|_| self.leaves_until.is_some()));
             self.stage = TransferStage::Idle;
             self.wanted = None;
             effects.extend(calls.take_all().into_iter().map(|(Waiter { token, .. }, ())| match &over {
@@ -224,7 +232,7 @@ impl Transfers {
         }
         let prs = raft.prs();
         let voters = prs.conf().voters().ids();
-        let others = voters.iter().filter(|voter| *voter != self.id);
+        let others = voters.iter().filter(|voter| self.may_succeed(*voter));
         let others = others.filter(|voter| self.aside.is_empty() || self.aside.contains(voter));
         let ready = others.filter(|voter| self.named().is_none_or(|named| named == *voter)).filter_map(|voter| {
             let progress = prs.get(voter).filter(|_| routes.contains(&voter))?;

@@ -303,6 +303,18 @@ fn a_leader_that_leaves_hands_over_first() {
 }
 
 #[test]
+fn nodes_that_close_together_leave_leadership_to_the_one_that_stays() {
+    let mut world = World::led_by(3, 3);
+    world.tick(2);
+    let term = world.machine(1).leadership.term;
+    [2, 3].iter().for_each(|id| world.machine(*id).engine.handle_leaving(u64::MAX));
+    world.tick(6);
+    let leadership = world.machine(1).leadership;
+    assert_eq!(leadership.leader, Some(1));
+    assert!(leadership.term <= term + 3, "{leadership:?}");
+}
+
+#[test]
 fn a_node_that_cannot_hand_over_leaves_all_the_same() {
     let mut alone = World::led_by(1, 1);
     alone.machine(1).engine.handle_leaving(u64::MAX);
