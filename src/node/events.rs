@@ -183,7 +183,7 @@ impl Node {
             return self.send(from, Packet::Reject(group, rejected));
         };
         if !replica.engine.handle_forwarded(from, command) {
-            self.report_dropped(from, group, "it forwarded a command that is not its own");
+            self.report_dropped(from, group, "it forwarded a command that is not its own, or it was removed");
         }
     }
 

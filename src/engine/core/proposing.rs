@@ -28,16 +28,21 @@ impl Engine {
     }
 
     /// A command that `from` forwarded to this node as the leader. Returns false if `from` is not the command's origin,
-    /// or not a member.
+    /// or was removed.
     pub fn handle_forwarded(&mut self, from: NodeId, command: Command) -> bool {
-        let genuine = command.header().origin == from && self.raw.raft.prs().get(from).is_some();
-        if genuine && command.exceeds(self.settings.max_entry_bytes) {
+        if command.header().origin != from || self.membership().retired.contains(from) {
+            return false;
+        }
+        if self.raw.raft.prs().get(from).is_none() {
+            // A replica that moves back to `from` knows the leader before it is a learner again.
+            self.reject([command.header()], "the leader has not added this node yet", RetryAdvice::Later);
+        } else if command.exceeds(self.settings.max_entry_bytes) {
             let reason = too_long(self.id, self.settings.max_entry_bytes, &command);
             self.reject([command.header()], &reason, RetryAdvice::Never);
-        } else if genuine {
+        } else {
             self.peers.forwarded.push(command);
         }
-        genuine
+        true
     }
 
     /// `from` did not append commands that this node forwarded to it.
