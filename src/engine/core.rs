@@ -53,7 +53,7 @@ const APPLIED_BYTES_PER_POLL: u64 = 512 << 10;
 /// The most Readies in one poll. The node handles new events before the next poll.
 const READIES_PER_POLL: usize = 64;
 
-/// Readies that are not durable yet.
+/// What the disk has, and which Readies are not durable yet.
 #[derive(Debug, Default)]
 struct Writes {
     pub queue: PersistQueue,
@@ -66,6 +66,8 @@ struct Writes {
     pub snapshot: Option<u64>,
     /// The commit index on disk is outdated. raft-rs allows that, but it makes a restart slower.
     pub is_commit_behind: bool,
+    /// The commit index on disk at the start, until the engine has applied the log that far.
+    pub replays_until: Option<u64>,
 }
 
 /// What the node has reported of the peers.
@@ -137,6 +139,7 @@ impl Engine {
                 break;
             }
         }
+        self.finish_replay();
         self.mark_snapshot();
         self.publish_leadership();
         if let Some(error) = self.take_read_failure() {
@@ -171,10 +174,12 @@ impl Engine {
         let read_states = ready.take_read_states();
         // The commit index of a change of the members is fsynced before its outcome is published. After a crash that
         // lost this index, the node would again need the votes of removed members, and might never be elected.
-        let must_sync = ready.must_sync() || committed.iter().any(members::is_change);
+        // Likewise for the table of groups, before the node deletes a group's log (rule G5).
+        let needs_commit = |entry: &Entry| members::is_change(entry) || CommandKind::Group.is_of(&entry.data);
+        let must_sync = ready.must_sync() || committed.iter().any(needs_commit);
         let snapshot = (!ready.snapshot().is_empty()).then(|| ready.snapshot().get_metadata());
         let installed = snapshot.map(|metadata| (metadata.index, metadata.term));
-        let name = installed.map(|log_id| self.install(number, log_id)).transpose()?;
+        let (name, changed_groups) = installed.map(|log_id| self.install(number, log_id)).transpose()?.unzip();
         let log = self.raw.mut_store();
         if let Some(hard_state) = ready.hs() {
             let before = &log.hard_state;
@@ -221,6 +226,8 @@ impl Engine {
             let persist = Persist { number, entries, hard_state, truncated, snapshot, sync: true };
             self.effects.push(Effect::Persist(persist));
         }
+        // After the write of the snapshot (rule G5).
+        changed_groups.into_iter().for_each(|groups| self.groups_changed(groups));
         for state in read_states {
             let readers = self.calls.reads.answered(&state.request_ctx);
             self.answer_reads(readers, state.index);

@@ -88,7 +88,20 @@ impl Engine {
 
     /// Reports that groups were created, removed or moved, if there are any.
     pub(super) fn groups_changed(&mut self, groups: Vec<GroupId>) {
-        self.effects.extend((!groups.is_empty()).then_some(Effect::Groups(groups)));
+        match self.writes.replays_until {
+            Some(_) => self.finish_replay(),
+            None => self.effects.extend((!groups.is_empty()).then_some(Effect::Groups(groups))),
+        }
+    }
+
+    /// Reports all groups once the log is replayed. Before that, the table may have a group whose log the node has
+    /// deleted (rule G5).
+    pub(super) fn finish_replay(&mut self) {
+        let applied = self.applied();
+        if self.writes.replays_until.take_if(|commit| *commit <= applied).is_some() {
+            let groups = self.groups().iter().map(|(group, _)| group).collect();
+            self.effects.push(Effect::Groups(groups));
+        }
     }
 
     /// The groups besides the first one, at the engine's applied index.

@@ -10,7 +10,7 @@ use crate::engine::command::Command;
 use crate::engine::persist::Persist;
 use crate::engine::replicated::Replicated;
 use crate::engine::snapshots::Asked;
-use crate::engine::{CallEnd, Effect, Failure, Fault, NodeId, Token};
+use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, NodeId, Token};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
@@ -113,14 +113,14 @@ impl Engine {
         self.applier.queue.restart(begin, snapshot);
     }
 
-    /// Replaces log and replicated state by a snapshot of another node (rules D1, S5).
-    pub(super) fn install(&mut self, number: u64, log_id: (u64, u64)) -> Result<SnapshotName, Fault> {
+    /// Replaces log and replicated state by a snapshot of another node (rules D1, S5). Also returns the groups that
+    /// this changes.
+    pub(super) fn install(&mut self, number: u64, log_id: (u64, u64)) -> Result<(SnapshotName, Vec<GroupId>), Fault> {
         let arrived = self.snapshots.arrived.take_if(|(name, _)| (name.index, name.term) == log_id);
         let (name, state) = arrived.ok_or(Fault::StraySnapshot { index: log_id.0 })?;
         let conf_state = state.conf_state.clone();
         let changed = self.applier.state.groups.difference(&state.groups);
         let lost = self.applier.install(name, *state)?;
-        self.groups_changed(changed);
         self.snapshots.installed(name, conf_state.clone(), self.applier.applied_bytes);
         let log = self.raw.mut_store();
         log.install(name.index, name.term);
@@ -161,7 +161,7 @@ impl Engine {
         if !mutants::on(Mutant::InstallBeginsNoTerm) {
             self.calls.proposals.term_began(name.term);
         }
-        Ok(name)
+        Ok((name, changed))
     }
 
     /// The disk is almost full, or the log is much too long. When all committed entries are applied, the engine takes a

@@ -17,7 +17,7 @@ use crate::engine::membership::Membership;
 use crate::engine::replicated::Replicated;
 use crate::engine::snapshots::{SnapshotPolicy, Snapshots};
 use crate::engine::transfer::Transfers;
-use crate::engine::{Effect, Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
+use crate::engine::{Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupState, LogReader};
 
@@ -129,7 +129,6 @@ impl Engine {
         let mut applier = Applier::new(own, begin, settings.max_fresh_bytes, founded);
         applier.resume(snapshot, durable.map(|(index, _)| index))?;
         applier.queue.takes_objects = settings.has_objects;
-        let groups = applier.state.groups.iter().map(|(group, _)| group).collect::<Vec<_>>();
         Ok(Self {
             id: settings.id,
             settings: settings.clone(),
@@ -140,11 +139,11 @@ impl Engine {
             leading: None,
             transfers: Transfers::new(settings.id, settings.election_ticks),
             snapshots: Snapshots::new(settings.snapshots, begin, newest),
-            writes: Writes::default(),
+            writes: Writes { replays_until: Some(commit), ..Writes::default() },
             peers: Peers::default(),
             rest: Rest::default(),
             has_more: false,
-            effects: if groups.is_empty() { Vec::new() } else { vec![Effect::Groups(groups)] },
+            effects: Vec::new(),
         })
     }
 }

@@ -1,4 +1,5 @@
-//! What the first group's engine does for all others (rule G2), and how a group rests (rule G3).
+//! What the first group's engine does for all others (rule G2), when it reports their changes (rule G5), and how a
+//! group rests (rule G3).
 
 use super::command::CommandKind;
 use super::group_table::TableAction;
@@ -10,13 +11,75 @@ fn rests(world: &mut World, leader: NodeId) -> bool {
     (0..5).any(|_| world.machine(leader).engine.rest_as_leader())
 }
 
+/// Lets node 1 change the table. Returns the index of that entry.
+fn change_table(world: &mut World, action: &TableAction) -> u64 {
+    let token = 10_000 + world.machine(1).engine.applied();
+    world.machine(1).engine.handle_proposal(token, Command::of(CommandKind::Group, &action.encode()), u64::MAX);
+    world.settle();
+    world.machine(1).engine.applied()
+}
+
+fn create(world: &mut World, name: &str) -> GroupId {
+    change_table(world, &TableAction::Create { kind: "rooms".into(), name: name.into(), replicas: 0 })
+}
+
+#[test]
+fn g5_the_commit_of_a_removal_is_written_before_the_group_is_deleted() {
+    let mut world = World::led_by(1, 3);
+    let group = create(&mut world, "lobby");
+    let removal = change_table(&mut world, &TableAction::Remove { group });
+    for id in 1..=3 {
+        assert_eq!(world.machine(id).groups.last(), Some(&(vec![group], Some(removal))), "node {id}");
+    }
+}
+
+#[test]
+fn g5_a_snapshot_is_written_before_a_group_that_it_lacks_is_deleted() {
+    let mut world = World::led_by(1, 3);
+    let group = create(&mut world, "lobby");
+    world.isolate(3);
+    let removal = change_table(&mut world, &TableAction::Remove { group });
+    world.machine(1).engine.handle_snapshot_call(100, u64::MAX);
+    world.tick(3);
+    world.heal();
+    world.tick(2 * ELECTION_TICKS);
+    assert_eq!(world.machine(3).restored.len(), 1);
+    let (groups, commit) = world.machine(3).groups.last().cloned().unwrap();
+    assert_eq!(groups, [group]);
+    assert!(commit >= Some(removal), "{commit:?}");
+}
+
+#[test]
+fn g5_a_replayed_log_does_not_bring_a_removed_group_back() {
+    let mut world = World::led_by(1, 1);
+    let (removed, kept) = (create(&mut world, "lobby"), create(&mut world, "attic"));
+    // More than the engine applies in one poll.
+    (0..4).for_each(|token| world.propose(1, token, &vec![0; 400 << 10]));
+    world.settle();
+    change_table(&mut world, &TableAction::Remove { group: removed });
+    world.tick(1);
+    world.restart(1);
+    world.tick(2);
+    let reported = world.machine(1).groups.iter().flat_map(|(groups, _)| groups.clone());
+    assert_eq!(reported.collect::<Vec<_>>(), [kept]);
+}
+
+#[test]
+fn g4_a_command_of_a_replica_that_returns_is_sent_again() {
+    let mut world = World::led_by(1, 3);
+    world.changed(1, 10, &[Change::Withdraw(3)]);
+    world.propose(3, 30, b"early");
+    world.settle();
+    let member = world.machine(1).engine.membership().members[&3].clone();
+    world.changed(1, 11, &[Change::AddLearner { id: 3, member }]);
+    world.tick(3);
+    assert!(world.machine(3).resolved.contains_key(&30));
+}
+
 #[test]
 fn g2_a_member_is_removed_once_it_has_left_all_other_groups() {
     let mut world = World::led_by(1, 3);
-    let create = TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 };
-    world.machine(2).engine.handle_proposal(10, Command::of(CommandKind::Group, &create.encode()), u64::MAX);
-    world.settle();
-    assert_eq!(world.machine(2).answered.len(), 1);
+    create(&mut world, "lobby");
     world.machine(2).engine.handle_change(11, &[Change::Remove(3)], false, u64::MAX);
     world.tick(2);
     let before = world.machine(1).engine.change_before_removal();

@@ -16,7 +16,7 @@ impl World {
     }
 
     /// Requests `changes` at node `at`, and lets time pass until they are made.
-    fn changed(&mut self, at: NodeId, token: Token, changes: &[Change]) -> Vec<NodeId> {
+    pub(super) fn changed(&mut self, at: NodeId, token: Token, changes: &[Change]) -> Vec<NodeId> {
         self.change(at, token, changes);
         for _ in 0..20 * ELECTION_TICKS {
             self.tick(1);

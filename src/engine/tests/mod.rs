@@ -67,6 +67,8 @@ pub(super) struct Machine {
     pub answered: Vec<(Token, coordination::ClaimAnswer)>,
     /// Versions of the members that were published.
     pub published: Vec<u64>,
+    /// Each report of changed groups, with the commit index in the last write that was pending then.
+    pub groups: Vec<(Vec<GroupId>, Option<u64>)>,
 }
 
 /// A packet from one machine to another.
@@ -122,6 +124,10 @@ fn bootstrap() -> GroupState {
     state.hard_state.term = BOOTSTRAP.1;
     state.hard_state.commit = BOOTSTRAP.0;
     state
+}
+
+fn commit_of(persist: &Persist) -> u64 {
+    persist.hard_state.as_ref().map_or(0, |hard_state| hard_state.commit)
 }
 
 /// An entry that the application has applied: index, payload, replicated time.
@@ -180,6 +186,7 @@ fn machine_with(
         changed: Vec::new(),
         answered: Vec::new(),
         published: Vec::new(),
+        groups: Vec::new(),
     }
 }
 
@@ -285,7 +292,7 @@ impl World {
                 Effect::Ended(token, CallEnd::Changed { ids, .. }) => machine.changed.push((token, ids)),
                 Effect::Ended(token, CallEnd::Answered { answer, .. }) => machine.answered.push((token, answer)),
                 Effect::Membership => machine.published.push(machine.engine.membership().version),
-                Effect::Groups(_) => {}
+                Effect::Groups(groups) => machine.groups.push((groups, machine.unsynced.back().map(commit_of))),
             }
         }
         if !machine.captures_stalled {
