@@ -11,7 +11,7 @@ import functools
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Never, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from . import _core
@@ -166,6 +166,9 @@ class Groups(Generic[S]):
         self._replicas = replicas
         self._elsewhere: dict[str, int] = {}
         """The ids of groups of which only other nodes have copies, by their names."""
+        self._leaving: dict[str, int] = {}
+        """The ids of groups whose copies are moving away from this node. `open` does not return these copies: a call
+        would fail when the move ends."""
         self._connections: Connections[S] | None = None
         self._open: dict[str, Group[S]] = {}
         self._stateless: dict[str, int] = {}
@@ -192,7 +195,8 @@ class Groups(Generic[S]):
                 core = self._node_groups.core  # raises if the node has ended, also for a group that exists
                 if self._replicas:
                     await self._node_groups.catch_up()
-                if (group := self._get(name)) is not None or (group := await self._get_elsewhere(name)) is not None:
+                group = None if name in self._leaving else self._get(name)
+                if group is not None or (group := await self._get_elsewhere(name)) is not None:
                     return group
                 if (error := self._failed.get(name)) is not None:
                     cause = error.__cause__ or error
@@ -241,25 +245,34 @@ class Groups(Generic[S]):
         return self._open.get(name)
 
     async def _get_elsewhere(self, name: str) -> Group[S] | None:
-        """Return a group of which this node has no copy, if there is one."""
-        group_id = self._elsewhere.get(name)
+        """Return a group of which this node keeps no copy, if there is one."""
+        group_id = self._elsewhere.get(name) or self._leaving.get(name)
         if group_id is None:
             return None
         node = self._node_groups.node
         if self._connections is None:
             self._connections = Connections(node, _SESSION_TTL_S, self._kind, self._make)
-        others = [peer.address for peer in node.status().peers if peer.address]
-        return await self._connections.get(name, group_id, others)
+        addresses = [peer.address for peer in node.status().peers]
+        if name in self._leaving and (own := node.members().get(node.id)) is not None:
+            addresses.append(own.address)  # its copy may be the only one yet
+        return await self._connections.get(name, group_id, [address for address in addresses if address])
 
-    def _record(self, group_id: int, name: str, is_here: bool) -> list[Callable[[], None]]:
+    def _record(self, group_id: int, found: _Found) -> list[Callable[[], None]]:
         """Record a group, and whether this node has a copy. Return the jobs that make its state."""
-        if is_here:
-            self._elsewhere.pop(name, None)
-            self._stateless[name] = group_id
-            return [functools.partial(self._make_state, name)]
-        self._forget(name)
-        self._elsewhere[name] = group_id
-        return []
+        name = found.name
+        if not found.is_here:
+            self._forget(name)
+            self._elsewhere[name] = group_id
+            return []
+        self._elsewhere.pop(name, None)
+        if found.is_leaving:
+            self._leaving[name] = group_id
+        else:
+            self._leaving.pop(name, None)
+        if name in self._open or name in self._failed:
+            return []
+        self._stateless[name] = group_id
+        return [functools.partial(self._make_state, name)]
 
     def _all_open(self) -> list[Group[S]]:
         return [*self._open.values(), *self._remote()]
@@ -286,6 +299,18 @@ class Groups(Generic[S]):
         self._stateless.pop(name, None)
         self._failed.pop(name, None)
         self._elsewhere.pop(name, None)
+        self._leaving.pop(name, None)
+
+
+class _Found(NamedTuple):
+    """A group in the cluster's table."""
+
+    kind: str
+    name: str
+    is_here: bool
+    """Whether this node has a copy."""
+    is_leaving: bool
+    """Whether that copy is moving to another node."""
 
 
 class NodeGroups:
@@ -296,8 +321,8 @@ class NodeGroups:
         self._core: _core.Groups | None = None
         self._slices: Slices | None = None
         self._kinds: dict[str, Groups[Any]] = {}
-        self._found: dict[int, tuple[str, str, bool]] = {}
-        """All groups: the kind, the name, and whether this node has a copy."""
+        self._found: dict[int, _Found] = {}
+        """All groups, by their ids."""
         self._has_caught_up = False
 
     def attach(self, core: Core) -> None:
@@ -339,8 +364,8 @@ class NodeGroups:
         if self._core is not None:
             with contextlib.suppress(NodeClosedError, FatalError):
                 self._core.offer(kind, groups._replicas)
-        found = [(group_id, name, is_here) for group_id, (of, name, is_here) in self._found.items() if of == kind]
-        self._make_states([job for group_id, name, is_here in found for job in groups._record(group_id, name, is_here)])
+        of_kind = [(group_id, found) for group_id, found in self._found.items() if found.kind == kind]
+        self._make_states([job for group_id, found in of_kind for job in groups._record(group_id, found)])
         return groups
 
     def start(self, group: Group[S], group_id: int) -> Group[S]:
@@ -401,14 +426,14 @@ class NodeGroups:
         if self._slices is not None:
             self._slices.add(jobs)
 
-    def _changed(self, group_id: int, kind: str | None, name: str | None, is_here: bool) -> None:
-        """Called by the core when a group was created or removed, or when its copy has moved here or away."""
+    def _changed(self, group_id: int, kind: str | None, name: str | None, is_here: bool, is_leaving: bool) -> None:
+        """Called by the core when a group was created or removed, or when its copy moves here or away."""
         if kind is not None and name is not None:
-            self._found[group_id] = (kind, name, is_here)
+            self._found[group_id] = _Found(kind, name, is_here, is_leaving)
             if kind in self._kinds:
-                self._make_states(self._kinds[kind]._record(group_id, name, is_here))
-        elif (found := self._found.pop(group_id, None)) is not None and found[0] in self._kinds:
-            self._kinds[found[0]]._forget(found[1])
+                self._make_states(self._kinds[kind]._record(group_id, self._found[group_id]))
+        elif (found := self._found.pop(group_id, None)) is not None and found.kind in self._kinds:
+            self._kinds[found.kind]._forget(found.name)
 
 
 def checked_id(group_id: int) -> int:

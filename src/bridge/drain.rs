@@ -249,11 +249,11 @@ impl Drain<'_> {
                 Completion::Groups { token, groups, found } => {
                     self.end_call(py, token, (group_rows::rows(groups), found));
                 }
-                Completion::GroupAdded { group, kind, name, is_here } => {
-                    self.core.groups.changed(py, (group, Some(kind), Some(name), is_here));
+                Completion::GroupAdded { group, kind, name, is_here, is_leaving } => {
+                    self.core.groups.changed(py, (group, Some(kind), Some(name), is_here, is_leaving));
                     self.slice.read_clock();
                 }
-                Completion::GroupRemoved { group } => self.core.groups.changed(py, (group, None, None, false)),
+                Completion::GroupRemoved { group } => self.core.groups.changed(py, (group, None, None, false, false)),
                 Completion::Stopped { fatal } => self.core.stopped_by(py, fatal),
             }
         }

@@ -25,8 +25,9 @@ use crate::port::{GroupListing, GroupOrder, Request};
 use crate::python::hints::FutureOf;
 use crate::transport::admin::groups::Filter;
 
-/// A group's id, kind and name, and whether this node has a replica. Kind and name are `None` for a removed group.
-type ChangeRow = (GroupId, Option<String>, Option<String>, bool);
+/// A group's id, kind and name, whether this node has a replica, and whether that is moving away. Kind and name are
+/// `None` for a removed group.
+type ChangeRow = (GroupId, Option<String>, Option<String>, bool, bool);
 
 /// The numbers of `Core`s that have something to do.
 pub type WokenGroups = Mutex<BTreeSet<u64>>;
@@ -148,8 +149,9 @@ impl Groups {
         Self { core }
     }
 
-    /// Call `follower` for each group that exists or is created, with its id, kind and name, and whether this node has
-    /// a copy. It is called again if the copy moves. For a removed group, kind and name are None. Call this once.
+    /// Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
+    /// copy, and whether that is moving away. It is called again when these change. For a removed group, kind and name
+    /// are None. Call this once.
     fn follow(&self, py: Python<'_>, follower: Py<PyAny>) -> PyResult<()> {
         let core = self.core.get();
         core.check_loop(py)?;

@@ -173,11 +173,30 @@ impl Placement {
     }
 }
 
+/// Whether a member has a replica of a group, according to the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// It is a host.
+    Host,
+    /// It is a former host that may still vote.
+    Leaving,
+    /// It has no replica.
+    Elsewhere,
+}
+
 impl Group {
+    /// Whether this member has a replica, and keeps it.
+    pub fn presence(&self, member: NodeId) -> Presence {
+        match self.placement.as_ref().filter(|placement| !placement.hosts.contains(&member)) {
+            None => Presence::Host,
+            Some(placement) if placement.leaving.contains(&member) => Presence::Leaving,
+            Some(_) => Presence::Elsewhere,
+        }
+    }
+
     /// Whether this member has a replica, or should have one.
     pub fn is_on(&self, member: NodeId) -> bool {
-        let has = |placement: &Placement| placement.hosts.contains(&member) || placement.leaving.contains(&member);
-        self.placement.as_ref().is_none_or(has)
+        self.presence(member) != Presence::Elsewhere
     }
 }
 

@@ -30,9 +30,9 @@ use self::balance::Balance;
 use self::load::Load;
 pub use self::store::{GroupStore, StoredGroup};
 use super::clients::{is_clients, HostedClients};
-use super::group_clients::REMOVED;
 use super::members::OWN;
 use super::{Node, Output, Replica, Routes};
+use crate::engine::group_table::Presence;
 use crate::engine::{self, Effect, Failure, Fault, GroupId, NodeId, Token};
 use crate::ids::CLIENT_TOKEN;
 use crate::mutants::{self, Mutant};
@@ -65,8 +65,7 @@ struct GroupReplica {
     spreads_at: Duration,
     /// Its clients; `None` if there never was one.
     clients: Option<Box<HostedClients>>,
-    /// The replica has moved to another member. Its log stays, in case the replica returns (rule G4).
-    is_former: bool,
+    presence: Presence,
     load: Load,
     /// What it adds to [`GroupReplicas::counts`].
     counted: GroupCounts,
@@ -151,7 +150,7 @@ impl GroupReplicas {
 
     /// Whether this node's application uses the group; `None` if the group has no replica here.
     pub(super) fn is_in_use(&self, group: GroupId) -> Option<bool> {
-        let replica = self.replicas.get(&group).filter(|it| !it.is_former);
+        let replica = self.replicas.get(&group).filter(|it| !it.is_former());
         replica.map(|it| matches!(it.application, Application::Open(_)))
     }
 
@@ -289,6 +288,11 @@ impl GroupReplicas {
 }
 
 impl GroupReplica {
+    /// Whether the replica has moved to another member. Its log stays, in case the replica returns (rule G4).
+    fn is_former(&self) -> bool {
+        self.presence == Presence::Elsewhere
+    }
+
     fn run(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
         match effect.caller() {
             Some(OWN) => self.own = self.own.saturating_sub(1),
@@ -305,14 +309,16 @@ impl GroupReplica {
         }
     }
 
-    /// The group was removed: fails the calls of operators' tools. The application's calls end when its group is
-    /// closed.
-    fn refuse_tools(&mut self, outputs: &mut VecDeque<Output>) {
+    /// The group was removed, or its replica has moved: ends its application and all calls, for this reason.
+    fn abandon(&mut self, reason: &str, outputs: &mut VecDeque<Output>) {
         let calls = self.replica.engine.close();
+        self.own = 0;
         for token in calls.iter().filter_map(Effect::caller).filter(|token| is_of_tool(*token)) {
-            let failure = Failure::Refused { reason: REMOVED.to_owned() };
+            let failure = Failure::Refused { reason: reason.to_owned() };
             outputs.push_back(Output::AnswerTool(token, CallEnd::Failed(failure)));
         }
+        // This fails the application's calls.
+        outputs.push_back(Output::CloseGroup { group: self.replica.group, reason: Some(reason.to_owned()) });
     }
 
     /// Passes the application's applied index to the engine.
@@ -380,7 +386,7 @@ impl Node {
         let before_ns = std::mem::replace(&mut it.wakes_ns, wakes_ns);
         if it.replica.engine.has_more() {
             self.groups.due.insert(group);
-        } else if it.is_former || it.replica.engine.may_rest() {
+        } else if it.is_former() || it.replica.engine.may_rest() {
             it.replica.engine.free_buffers();
             self.groups.awake.remove(&group);
         }

@@ -273,7 +273,7 @@ pub enum Completion {
     },
     /// The current leader, and whether this node leads and has applied all that was committed before its term.
     Leadership(Leadership),
-    /// A group was created, or its replica on this node was added or has moved away.
+    /// A group was created, or its replica on this node was added, has begun to move away, or has moved away.
     GroupAdded {
         /// The group.
         group: GroupId,
@@ -283,6 +283,8 @@ pub enum Completion {
         name: String,
         /// Whether this node has a replica of it.
         is_here: bool,
+        /// Whether that replica is moving to another member.
+        is_leaving: bool,
     },
     /// A group was removed, with its state.
     GroupRemoved {

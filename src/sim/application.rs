@@ -79,6 +79,8 @@ impl World {
     fn take_completion(&mut self, machine: MachineId, process: &mut Process, completion: Completion) {
         match completion {
             completion if self.end_table_call(&completion) => {}
+            Completion::GroupAdded { group, is_here: true, .. } if process.groups.applications.contains_key(&group) => {
+            }
             Completion::GroupAdded { group, name, is_here: true, .. } => self.use_group(machine, process, group, name),
             Completion::GroupAdded { group, .. } => self.leave_group(process, group),
             Completion::GroupRemoved { group } => self.leave_group(process, group),

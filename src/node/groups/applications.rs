@@ -31,7 +31,7 @@ impl Node {
         takes_snapshots: bool,
     ) -> Result<(), String> {
         let Some(it) = self.groups.replicas.get_mut(&group) else { return Err("the group was removed".into()) };
-        if it.is_former {
+        if it.is_former() {
             return Err("the group has moved to another node".into());
         }
         // The previous application, if there was one, has been handed entries that the new one lacks.

@@ -15,7 +15,7 @@ impl GroupReplicas {
     pub(super) fn recount(&mut self, group: GroupId, me: NodeId) {
         let Some(it) = self.replicas.get_mut(&group) else { return };
         let leader = it.replica.engine.leader().0;
-        let new = match it.is_former {
+        let new = match it.is_former() {
             true => GroupCounts::default(),
             false => GroupCounts {
                 known: 0,
@@ -31,7 +31,7 @@ impl GroupReplicas {
 
     /// This node's replica of a group, unless it has moved to another member.
     fn copy(&self, group: GroupId) -> Option<&GroupReplica> {
-        self.replicas.get(&group).map(|it| &**it).filter(|it| !it.is_former)
+        self.replicas.get(&group).map(|it| &**it).filter(|it| !it.is_former())
     }
 
     /// Replaces a replica's part of the counts, `old`, by `new`.

@@ -1,7 +1,7 @@
 //! Adds and removes this node's replicas when the table of groups changes.
 
 use super::{Application, GroupReplica, Load, SPREAD_EVERY};
-use crate::engine::group_table::Group;
+use crate::engine::group_table::{Group, Presence};
 use crate::engine::{Fault, GroupId};
 use crate::node::group_clients::REMOVED;
 use crate::node::{Node, Output, Routes, Task};
@@ -20,21 +20,18 @@ impl Node {
                 self.remove_group(*group);
                 continue;
             };
-            let known = self.groups.replicas.get_mut(group);
-            let (is_here, was_here) = (info.is_on(self.id), known.as_ref().map(|it| !it.is_former));
-            match (known, is_here) {
-                (None, true) => self.add_group(*group, &info, routes)?,
-                (Some(it), _) => it.is_former = !is_here,
-                (None, false) => {}
-            }
-            if was_here == Some(true) && !is_here {
-                self.leave_group(*group);
+            let (presence, is_here) = (info.presence(self.id), info.is_on(self.id));
+            let before = self.groups.replicas.get_mut(group).map(|it| std::mem::replace(&mut it.presence, presence));
+            match before {
+                None if is_here => self.add_group(*group, &info, routes)?,
+                Some(Presence::Host | Presence::Leaving) if !is_here => self.leave_group(*group),
+                _ => {}
             }
             // Its leader may have to adapt its members.
             self.groups.wake(*group);
-            if was_here != Some(is_here) {
-                let Group { kind, name, .. } = info;
-                self.deliver(Completion::GroupAdded { group: *group, kind, name, is_here });
+            if before != Some(presence) {
+                let (Group { kind, name, .. }, is_leaving) = (info, presence == Presence::Leaving);
+                self.deliver(Completion::GroupAdded { group: *group, kind, name, is_here, is_leaving });
             }
         }
         // A group's id is the index of the entry that created it. So if this node has applied that entry, and the group
@@ -60,7 +57,7 @@ impl Node {
             own: 0,
             spreads_at: self.now.up + SPREAD_EVERY,
             clients: None,
-            is_former: false,
+            presence: group.presence(self.id),
             counted: GroupCounts::default(),
         };
         self.groups.replicas.insert(id, Box::new(added));
@@ -79,9 +76,7 @@ impl Node {
         it.clients = None;
         if let Application::Open(_) = it.application {
             it.application = Application::Closed;
-            it.end_calls(&mut self.outputs);
-            let reason = "its copy has moved to another node: open it again".to_owned();
-            self.put(Output::CloseGroup { group, reason: Some(reason) });
+            it.abandon("its copy has moved to another node: open it again", &mut self.outputs);
         }
         self.groups.served.remove(&group);
         self.dismiss_clients(group, Problem::Elsewhere, "the group has moved to other nodes");
@@ -101,8 +96,7 @@ impl Node {
             self.groups.awake.remove(&group);
             self.groups.served.remove(&group);
             self.groups.share_memory();
-            it.refuse_tools(&mut self.outputs);
-            self.put(Output::CloseGroup { group, reason: Some(REMOVED.to_owned()) });
+            it.abandon(REMOVED, &mut self.outputs);
             self.dismiss_clients(group, Problem::Refused, REMOVED);
         }
         self.deliver(Completion::GroupRemoved { group });

@@ -553,8 +553,9 @@ class Groups:
         """
     def follow(self, /, follower: Any) -> None:
         """
-        Call `follower` for each group that exists or is created, with its id, kind and name, and whether this node has
-        a copy. It is called again if the copy moves. For a removed group, kind and name are None. Call this once.
+        Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
+        copy, and whether that is moving away. It is called again when these change. For a removed group, kind and name
+        are None. Call this once.
         """
     def offer(self, /, kind: "str", replicas: "int") -> None:
         """

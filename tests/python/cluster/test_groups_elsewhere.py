@@ -253,9 +253,11 @@ async def test_a_restarted_node_uses_groups_where_they_have_moved(
         for name in NAMES:
             await (await carts[0].open(name)).state.put("bolt", int(name))
         for _ in range(2):
+            await until(lambda: {len(copies(carts, name)) for name in NAMES} == {3}, "no copy is moving")
+            await until(lambda: copies_of(carts[3]), "node 4 has its share")
             await cluster.crash(4)
             await until(lambda: all(copies(carts[:3], name) == [1, 2, 3] for name in NAMES), "all copies have moved")
-            back = (await cluster.restart(4)).groups("carts", Dict[int], replicas=3)
+            back = carts[3] = (await cluster.restart(4)).groups("carts", Dict[int], replicas=3)
             opened = await asyncio.gather(*(back.open(name) for name in NAMES))
             assert await asyncio.gather(*(cart.state.get("bolt") for cart in opened)) == list(map(int, NAMES))
 
@@ -275,6 +277,25 @@ async def test_a_group_whose_copy_has_moved_away_is_opened_again(raft_cluster: R
             await before[moved][0].state.get("bolt")
         assert await (await carts[0].open(moved)).state.get("bolt") == int(moved)
         assert await third[moved].state.get("bolt") == int(moved)
+
+
+async def test_open_returns_no_copy_that_is_moving_away(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
+    async with raft_cluster(4, Adder, data_dir=tmp_path) as cluster:
+        carts = [node.groups("carts", Dict[int], replicas=1) for node in cluster.nodes]
+        for number in range(12):
+            await (await carts[0].open(str(number))).state.put("bolt", number)
+        await cluster.crash(4)
+        await cluster.nodes[0].demote(1)
+        await until(lambda: len(copies_of(carts[0])) == 1, "only the copy for node 4 has not moved")
+        [name] = copies_of(carts[0])
+        copy, opened = carts[0][name], await carts[0].open(name)
+        async with opened.lock("door"):
+            waiting = asyncio.create_task(hold(copy, asyncio.Event()))
+            assert await copy.state.get("bolt") == await opened.state.get("bolt") == int(name)
+            (await cluster.restart(4)).groups("carts", Dict[int], replicas=1)
+            with pytest.raises(aioraft.FatalError, match="its copy has moved to another node"):
+                await waiting
+        assert await opened.state.get("bolt") == int(name)
 
 
 def copies_of(groups: aioraft.Groups[Any]) -> set[str]:
