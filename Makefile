@@ -46,7 +46,7 @@ SEEDS ?= 1000
 WORKERS ?= 3
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-slow-disk test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 16
@@ -65,10 +65,10 @@ test-bridge: $(BUILD_TOOLS)
 	if [ -n "$$libdir" ] && ls "$$libdir"/libpython3.*.so >/dev/null 2>&1; then LD_LIBRARY_PATH="$$libdir" cargo test $(CHECKED) --lib bridge; \
 	else echo "this Python has no libpython to link with: the bridge is tested by pytest alone"; fi
 
-# SEED=x runs one seed again (EDITION=n: as it was drawn then); FROM=x begins there instead of at a random seed.
+# SEED=x runs one seed again (EDITION=n: as it was drawn then; TELL=1: with every event); FROM=x begins there instead of at a random seed.
 sim: $(BUILD_TOOLS) ## A simulated world, all faults, and its checkers (SEEDS=n FROM=seed, or SEED=x again)
 	@cargo run --quiet $(SIM) --example sim -- \
-		$(if $(SEED),seed $(SEED) $(EDITION),seeds $(SEEDS) $(or $(FROM),new) $(SECONDS))
+		$(if $(SEED),$(if $(TELL),tell,seed) $(SEED) $(EDITION),seeds $(SEEDS) $(or $(FROM),new) $(SECONDS))
 
 sim-mutants: $(BUILD_TOOLS) ## Deliberate bugs: which checker of the simulated world finds each, and how soon
 	@cargo run --quiet $(SIM) --example sim -- mutants
@@ -111,9 +111,6 @@ test-lowest: venv build ## The oldest allowed versions of what the extras need, 
 
 test-chaos: venv build judge ## That `make chaos` would notice
 	$(BIN)/python -m pytest tests/chaos
-
-test-slow-disk: venv build ## Fsyncs of five seconds, on a quiet machine
-	AIORAFT_SLOW_DISK=1 $(BIN)/python -m pytest tests/python/processes/test_disk_faults.py -k slow_disk
 
 nightly: venv ## Everything, for hours; goes on after a failure and ends with a table (STAGES="sim chaos" SECONDS=60)
 	@$(BIN)/python .ci/nightly.py $(STAGES) $(if $(SECONDS),--seconds $(SECONDS))

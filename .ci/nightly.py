@@ -39,7 +39,6 @@ STAGES: Final = (
     Stage("lints", "verify verify-features"),
     Stage("large", "test-large"),
     Stage("lowest", "test-lowest"),
-    Stage("slow-disk", "test-slow-disk"),
     Stage("exits", "exits RUNS=200"),
     Stage("browser", "test-browser"),
     Stage("alerts", "test-alerts"),

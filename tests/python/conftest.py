@@ -1,4 +1,4 @@
-"""What holds for all tests: a marker for each folder, and signals as a terminal has them."""
+"""What holds for all tests: a marker for each folder, disks that fail, and signals as a terminal has them."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import signal
 import hypothesis
 import pytest
 
+from disks import Disks, build_shim, can_build_shim, preload
 from thorough import NIGHTLY
 
 HERE = pathlib.Path(__file__).parent
@@ -33,6 +34,20 @@ hypothesis.settings.register_profile("aioraft", derandomize=not NIGHTLY, deadlin
 hypothesis.settings.load_profile("aioraft")
 
 
+@pytest.fixture(scope="session")
+def shim(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
+    if not can_build_shim():
+        pytest.skip("a disk that fails needs Linux and a C compiler")
+    return build_shim(tmp_path_factory.mktemp("shim"))
+
+
+@pytest.fixture
+def disks(shim: pathlib.Path, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Disks:
+    for name, value in preload(shim, tmp_path).items():
+        monkeypatch.setenv(name, value)
+    return Disks(tmp_path)
+
+
 def pytest_configure(config: pytest.Config) -> None:
     for marker, meaning in (FOLDERS | MARKERS).items():
         config.addinivalue_line("markers", f"{marker}: {meaning}")
@@ -50,7 +65,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             folder = item.path.relative_to(HERE).parts[0]
             item.add_marker(folder)
             costs[item] = cheapest_first.index(folder)
-    # Two workers that begin with the longest tests end at the same time.
+    # The longest first: at the end, only short tests are left to share among the workers.
     items.sort(key=lambda item: -costs.get(item, 0))
     names_a_test = any("::" in argument for argument in config.args)
     if not NIGHTLY and not names_a_test:

@@ -12,6 +12,7 @@ import pytest
 import aioraft
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
+from leaders import STEADY
 from machines import Adder, Kept, Lagging, lag
 from rooms import Room, groups_of, open_on_all
 from waiting import until
@@ -320,7 +321,7 @@ async def test_calls_before_the_start_and_after_the_end_of_a_node(raft_cluster: 
 
 
 async def test_metrics_count_the_groups_of_each_kind_and_those_that_a_node_leads(raft_cluster: RaftCluster) -> None:
-    async with raft_cluster(3, Adder) as cluster:
+    async with raft_cluster(3, Adder, config=STEADY) as cluster:
         rooms, sums = groups_of(cluster.nodes, "rooms", Room), groups_of(cluster.nodes, "sums", Kept)
         for name in ("lobby", "cellar", "attic"):
             await open_on_all(rooms, name)

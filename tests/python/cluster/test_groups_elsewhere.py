@@ -79,7 +79,7 @@ async def test_a_client_keeps_its_lock_in_a_group_when_its_host_ends(raft_cluste
         rooms = groups_of(cluster.nodes, "rooms", Room)
         lobby = await client.groups("rooms", Room).open("lobby")
         async with lobby.lock("door") as grant:
-            await cluster.crash((await rooms[0].open("lobby")).status().leader or 0)
+            await cluster.crash((await (await rooms[0].open("lobby")).wait_for_leader()).leader or 0)
             assert sorted(await asyncio.gather(*(lobby.state.say("still here") for _ in range(20)))) == list(
                 range(1, 21)
             )
@@ -229,7 +229,7 @@ async def test_copies_move_from_a_lost_node_and_nothing_is_lost(
         for name in NAMES:
             await (await carts[0].open(name)).state.put("bolt", int(name))
         lost = cluster.nodes[3].id
-        assert any(lost in copies(carts, name) for name in NAMES)
+        await until(lambda: copies_of(carts[3]), "the node has its share")
         await cluster.crash(lost)
         here = carts[:3]
         await until(lambda: all(copies(here, name) == [1, 2, 3] for name in NAMES), "all copies are there again")

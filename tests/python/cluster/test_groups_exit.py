@@ -37,7 +37,7 @@ def test_the_node_closes_all_the_same() -> None:
         leaders = {copies[0].status().leader, cluster.nodes[0].status().leader}
         late = next(at for at, node in enumerate(cluster.nodes) if node.id not in leaders)
         copies[late].state.node = cluster.nodes[late]
-        await copies[late - 1].propose_many([b"1"] * 300)
+        await copies[late - 1].propose_many([b"1"] * 5000)
         await until(lambda: copies[late].state.total > 0, "it has begun to apply them")
         return cluster.nodes[late]
 

@@ -8,8 +8,8 @@ import shutil
 import pytest
 
 import aioraft
-from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
+from leaders import STEADY
 from machines import Kept
 from rooms import groups_of, open_on_all
 from waiting import until
@@ -25,7 +25,7 @@ def former(node: aioraft.Node[int], data_dir: pathlib.Path, members: dict[int, s
         data_dir=data_dir,
         state_machine=Kept(),
         cluster=node.cluster,
-        config=TEST_CONFIG,
+        config=STEADY,
     )
 
 
@@ -38,7 +38,7 @@ async def refusal(node: aioraft.Node[int], by: int) -> None:
 async def test_a_copy_that_lacks_entries_of_a_group_is_refused(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
-    async with raft_cluster(3, Kept, data_dir=tmp_path) as cluster:
+    async with raft_cluster(3, Kept, config=STEADY, data_dir=tmp_path) as cluster:
         first, _, last = cluster.nodes
         members = {node.id: node.address for node in cluster.nodes}
         opened = await open_on_all(groups_of(cluster.nodes, "sums", Kept), "one")

@@ -14,6 +14,7 @@ import pytest
 import aioraft
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
+from leaders import STEADY
 from machines import Adder, Counting, Kept, Stopping
 from processes import DEADLINE_S
 from rooms import Room, groups_of, open_on_all
@@ -65,7 +66,7 @@ async def test_each_group_has_a_log_and_its_readers(raft_cluster: RaftCluster) -
 
 
 async def test_a_transfer_of_leadership_concerns_one_group(raft_cluster: RaftCluster) -> None:
-    async with raft_cluster(3, Adder) as cluster:
+    async with raft_cluster(3, Adder, config=STEADY) as cluster:
         sums = groups_of(cluster.nodes, "sums", Kept)
         one, two = await open_on_all(sums, "one"), await open_on_all(sums, "two")
         first = (await cluster.leader()).id
@@ -81,7 +82,7 @@ async def test_a_transfer_of_leadership_concerns_one_group(raft_cluster: RaftClu
 
 
 async def test_the_leaders_of_many_groups_are_on_all_nodes(raft_cluster: RaftCluster) -> None:
-    async with raft_cluster(3, Adder) as cluster:
+    async with raft_cluster(3, Adder, config=STEADY) as cluster:
         sums = groups_of(cluster.nodes, "sums", Kept)
         groups = [await open_on_all(sums, str(number)) for number in range(12)]
         assert {await leader_of(copies) for copies in groups} == {1, 2, 3}

@@ -12,18 +12,26 @@ from documents import ROOT
 
 TESTS: dict[str, tuple[str, ...]] = {
     "the volume runs short of space": (
+        "test_a_volume_that_runs_short_of_space_has_its_log_truncated",
         "engine::snapshots::a_disk_that_is_short_of_room_has_one_taken_without_a_trail",
     ),
-    "the disk is full": ("disk::a_full_disk_goes_on_with_what_was_held_back_until_files_can_go",),
+    "the disk is full": (
+        "test_a_node_stops_at_its_disks_first_error_and_the_others_go_on",
+        "disk::a_full_disk_goes_on_with_what_was_held_back_until_files_can_go",
+    ),
     "an fsync takes 5 s, on any node": ("test_a_slow_disk_costs_the_others_nothing",),
     "a file is cut off, missing, or has flipped bits or zeros": ("test_a_damaged_directory_opens_whole_or_is_refused",),
-    "a power loss interrupts a write": ("disk::defect_11_a_batch_torn_in_its_middle_is_cut_off_if_unacknowledged",),
+    "a power loss interrupts a write": (
+        "test_a_node_stops_at_its_disks_first_error_and_the_others_go_on",
+        "disk::defect_11_a_batch_torn_in_its_middle_is_cut_off_if_unacknowledged",
+    ),
     "an older copy of the directory is put back": (
         "test_an_older_copy_of_the_directory_is_refused_by_the_others",
         "test_a_copy_put_back_is_refused_by_peers_that_were_restarted_since",
         "test_a_copy_that_lacks_entries_of_a_group_is_refused",
     ),
     "the cluster restarts with a long log": (
+        "test_a_cluster_that_restarts_with_a_long_log_answers_once_it_is_applied",
         "engine::tests::starting::a_leader_is_elected_however_much_of_the_log_is_not_applied",
     ),
     "`aclose()` with calls in flight": (
@@ -65,16 +73,26 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_a_reader_cancelled_at_every_step_loses_nothing",
     ),
     "`restore` raises or is missing, or its file is damaged": ("test_what_restore_raises_stops_the_node",),
-    "a snapshot's file is damaged": ("snapshot::tests::damage::a_flipped_bit_anywhere_is_noticed",),
+    "a snapshot's file is damaged": (
+        "test_a_damaged_snapshot_is_not_restored",
+        "snapshot::tests::damage::a_flipped_bit_anywhere_is_noticed",
+    ),
     "a crash while a snapshot is taken, received or installed": (
+        "test_whoever_takes_a_snapshot_is_killed",
+        "test_whoever_installs_a_snapshot_is_killed",
         "snapshot::tests::faults::d1_*",
         "disk::snapshot_tests::d1_*",
     ),
-    "the disk is full or fails while a snapshot is written": ("snapshot::tests::faults::a_failure_at_any_step_of_*",),
+    "the disk is full or fails while a snapshot is written": (
+        "test_a_snapshot_that_fills_the_disk_leaves_the_earlier_one",
+        "snapshot::tests::faults::a_failure_at_any_step_of_*",
+    ),
     "a leader's snapshot does not fit on the disk": (
+        "test_a_follower_refuses_a_snapshot_that_does_not_fit",
         "snapshot::tests::faults::a_snapshot_that_does_not_fit_on_the_disk_is_not_begun",
     ),
     "the connection breaks, hangs or damages data": (
+        "test_a_snapshot_arrives_although_its_connection_breaks",
         "network::snapshots::a_transfer_goes_on_where_its_connection_broke_at_any_frame_and_within",
         "network::snapshots::damage_on_the_way_is_noticed_wherever_it_is_and_never_delivered",
     ),
@@ -99,6 +117,7 @@ TESTS: dict[str, tuple[str, ...]] = {
     ),
     "two processes run copies of one directory": ("test_a_cloned_disk_is_refused_while_the_first_goes_on",),
     "a peer breaks the protocol, or sends a message that would make raft-rs panic": (
+        "test_a_peer_that_breaks_the_protocol_is_disconnected",
         "network::a_peer_that_breaks_the_protocol_is_dropped_while_others_go_on",
         "engine::tests::hostile::*",
         "driver::tests::a_panic_of_the_engine_stops_the_node_as_a_whole_and_leaves_its_files_as_they_were",
@@ -112,6 +131,7 @@ TESTS: dict[str, tuple[str, ...]] = {
     ),
     "the leader's process is killed or crashes": ("test_a_killed_leader_holds_nobody_up_for_an_election_timeout",),
     "the leader's connections break, or it is suspended": (
+        "test_a_leader_whose_connections_break_leads_on",
         "engine::tests::elections::a_leader_whose_connections_have_broken_is_not_forgotten",
     ),
     "a proxy keeps a connection open but forwards nothing, or a process is paused": (
@@ -250,6 +270,7 @@ def test_each_fault_on_the_page_has_tests() -> None:
     text = (ROOT / "docs/reliability.md").read_text(encoding="utf-8")
     faults = set(re.findall(r"^\| (.+?) \| ", text, re.MULTILINE)) - {"fault"}
     assert faults == set(TESTS)
+    assert not [fault for fault, names in TESTS.items() if all("::" in name for name in names)], "only Rust tests"
 
 
 def test_the_tests_are_there() -> None:

@@ -10,7 +10,6 @@ import collections
 import errno
 import functools
 import json
-import os
 import pathlib
 import random
 import re
@@ -23,7 +22,7 @@ import pytest
 
 import aioraft
 from aioraft.testing import TEST_CONFIG
-from disks import Disks, build_shim, can_build_shim, preload
+from disks import Disks
 from processes import DEADLINE_S, HERE, Process, make_random, reserved_addresses, three_processes
 from waiting import until
 
@@ -32,20 +31,6 @@ pytestmark = pytest.mark.asyncio
 IN_FLIGHT = 8
 SLOW_MS = 5000
 AT_ONCE = 8  # nodes that are tried out together: each waits for its disk
-
-
-@pytest.fixture(scope="session")
-def shim(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
-    if not can_build_shim():
-        pytest.skip("a disk that fails needs Linux and a C compiler")
-    return build_shim(tmp_path_factory.mktemp("shim"))
-
-
-@pytest.fixture
-def disks(shim: pathlib.Path, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Disks:
-    for name, value in preload(shim, tmp_path).items():
-        monkeypatch.setenv(name, value)
-    return Disks(tmp_path)
 
 
 # A disk that fails
@@ -191,12 +176,11 @@ async def test_room_that_cannot_be_allocated_ahead_costs_nothing(tmp_path: pathl
 # A disk that is slow
 
 
-# Its clocks are those of a quiet machine: a starved one elects another leader meanwhile.
-@pytest.mark.skipif("AIORAFT_SLOW_DISK" not in os.environ, reason="make test-slow-disk runs it, on a quiet machine")
+@pytest.mark.once_each()
 @pytest.mark.parametrize("role", ["leader", "follower"])
 async def test_a_slow_disk_costs_the_others_nothing(tmp_path: pathlib.Path, disks: Disks, role: str) -> None:
     chance = make_random()
-    async with three_processes(tmp_path, chance.randrange(10**9)) as processes:
+    async with three_processes(tmp_path, chance.randrange(10**9), election_timeout=2.0) as processes:
         leader = await processes.leader()
         followers = [process for process in processes.all if process is not leader]
         one = leader if role == "leader" else chance.choice(followers)

@@ -22,7 +22,8 @@ import pytest_asyncio
 
 import aioraft
 from machines import Adder
-from processes import DEADLINE_S, Process, make_random, reserved_addresses, three_processes
+from processes import DEADLINE_S, Process, Processes, make_random, reserved_addresses, three_processes
+from tunnels import Tunnel, three_behind_tunnels
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -320,51 +321,6 @@ async def test_a_copy_put_back_is_refused_by_peers_that_were_restarted_since(nod
 # Connections that are open and dead
 
 
-class Tunnel:
-    """Stands before a node, as a proxy does. What is connected can be made to go silent and stay open; new connections work."""
-
-    def __init__(self, target: str) -> None:
-        self._target = target.rsplit(":", 1)
-        self._open: list[asyncio.Event] = []
-        self._writers: list[asyncio.StreamWriter] = []
-
-    @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator[str]:
-        """Return where it listens."""
-        server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
-        try:
-            yield "127.0.0.1:{1}".format(*server.sockets[0].getsockname())
-        finally:
-            server.close()
-            for writer in self._writers:
-                writer.transport.abort()
-
-    def forget(self) -> None:
-        """Forward nothing any more on the connections that there are."""
-        for is_dead in self._open:
-            is_dead.set()
-
-    async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            to_node = await asyncio.open_connection(*self._target)
-        except OSError:
-            writer.transport.abort()
-            return
-        is_dead = asyncio.Event()
-        self._open.append(is_dead)
-        self._writers += writer, to_node[1]
-        await asyncio.gather(
-            self._carry(reader, to_node[1], is_dead), self._carry(to_node[0], writer, is_dead), return_exceptions=True
-        )
-
-    async def _carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_dead: asyncio.Event) -> None:
-        while (data := await reader.read(2**16)) and not is_dead.is_set():
-            writer.write(data)
-            await writer.drain()
-        if not is_dead.is_set():
-            writer.close()
-
-
 async def test_connections_that_carry_nothing_any_more_are_replaced(nodes: Nodes) -> None:
     listening = nodes.members
     tunnels = {number: Tunnel(address) for number, address in listening.items()}
@@ -389,6 +345,32 @@ async def test_connections_that_carry_nothing_any_more_are_replaced(nodes: Nodes
             "one to notice it",
         )
         await nodes.close()
+
+
+async def test_a_leader_whose_connections_break_leads_on(tmp_path: pathlib.Path) -> None:
+    seed = make_random().randrange(10**9)
+    async with three_behind_tunnels(Processes, tmp_path, seed, election_timeout=20.0) as (processes, tunnels):
+        leadership = (await processes.leader()).leaderships[-1]
+        await processes.ask(processes.all, "load", in_flight=IN_FLIGHT)
+        for _ in range(3):
+            await processes.more(processes.all, 50)
+            for tunnel in tunnels:
+                tunnel.cut()
+        await processes.more(processes.all, 50)
+        await processes.stop_load()
+        assert any(process.said(" lost: ") for process in processes.all)
+        assert (await processes.leader()).leaderships[-1] == leadership
+        await processes.assert_counted_once()
+
+
+async def test_a_peer_that_breaks_the_protocol_is_disconnected(tmp_path: pathlib.Path) -> None:
+    async with three_behind_tunnels(Processes, tmp_path, make_random().randrange(10**9)) as (processes, tunnels):
+        await processes.ask(processes.all, "propose", count=10)
+        for tunnel in tunnels:
+            tunnel.inject(b"\xff" * HEADER.size)
+        await until(lambda: any(process.said("4294967295 bytes") for process in processes.all), "a node to notice")
+        await processes.ask(processes.all, "propose", count=10)
+        await processes.assert_counted_once()
 
 
 async def status_of_peer(node: Process, peer: int) -> dict[str, Any]:

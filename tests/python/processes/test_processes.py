@@ -17,15 +17,13 @@ from collections.abc import Mapping
 
 import pytest
 
-import aioraft
 import ending_node
 from counting_node import PADDING_BYTES
-from processes import DEADLINE_S, HERE, make_random, reserved_addresses, three_processes
+from processes import DEADLINE_S, HERE, PRODUCTION, make_random, reserved_addresses, three_processes
 
 pytestmark = pytest.mark.asyncio
 
 IN_FLIGHT = 16
-PRODUCTION = {field: getattr(aioraft.Config(), field) for field in ("election_timeout", "heartbeat_interval")}
 A_MOMENT_S = 20.0  # on a machine that is busy; an end that waits for what does not come takes a minute at least
 
 
@@ -185,6 +183,18 @@ async def test_a_state_machine_that_takes_a_second_holds_up_its_own_callers_only
         await processes.more([slow], 100)
         await processes.stop_load()
         assert {process.number: process.leaderships for process in processes.all} == before
+        await processes.assert_counted_once()
+
+
+async def test_a_cluster_that_restarts_with_a_long_log_answers_once_it_is_applied(tmp_path: pathlib.Path) -> None:
+    async with three_processes(tmp_path, make_random().randrange(10**9)) as processes:
+        for _ in range(3):  # some 20 MiB, which a node applies in dozens of steps
+            await processes.ask(processes.all, "propose", count=1200)
+        await asyncio.gather(*(process.kill() for process in processes.all))
+        for process in processes.all:
+            await process.start()
+        reports = await processes.ask(processes.all, "report")
+        assert [len(report["counts"]) for report in reports] == [3 * 3 * 1200] * 3
         await processes.assert_counted_once()
 
 

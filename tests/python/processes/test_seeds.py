@@ -463,6 +463,7 @@ class Process:
         self._process: asyncio.subprocess.Process | None = None
 
     async def start(self) -> None:
+        """Return when its imports are done, however long they take on this machine."""
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
             str(HERE / "seeded_node.py"),
@@ -470,6 +471,7 @@ class Process:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         )
+        await self.hear()
 
     async def hear(self) -> dict[str, int]:
         assert self._process is not None
@@ -506,7 +508,7 @@ async def test_founders_that_lose_power_at_any_moment_found_one_cluster(
     async with killed_at_last(processes):
         for _ in range(6):
             await asyncio.gather(*(process.start() for process in processes))
-            await asyncio.sleep(random.uniform(0.1, 0.6))  # any moment is meant
+            await asyncio.sleep(random.uniform(0, 0.4))  # any moment is meant
             await asyncio.gather(*(process.kill() for process in processes))
         await asyncio.gather(*(process.start() for process in processes))
         said = [[await process.hear() for _ in range(2)] for process in processes]
@@ -524,7 +526,7 @@ async def test_a_disk_that_is_lost_while_the_founders_meet_never_makes_two_clust
         processes = [Process(cluster.settings(number)) for number in range(3)]
         async with killed_at_last(processes):
             await asyncio.gather(*(process.start() for process in processes))
-            await asyncio.sleep(random.uniform(0.2, 0.6))  # any moment is meant
+            await asyncio.sleep(random.uniform(0, 0.4))  # any moment is meant
             await asyncio.gather(*(process.kill() for process in processes))
             lost = random.randrange(3)
             shutil.rmtree(cluster.directory(lost), ignore_errors=True)
@@ -551,7 +553,7 @@ async def test_a_joiner_that_is_killed_at_any_moment_joins_once(tmp_path: pathli
         async with killed_at_last([joiner]):
             for _ in range(rounds(2, nightly=6)):
                 await joiner.start()
-                await asyncio.sleep(random.uniform(0.2, 0.7))  # any moment is meant
+                await asyncio.sleep(random.uniform(0, 0.5))  # any moment is meant
                 await joiner.kill()
             await joiner.start()
             number = (await joiner.hear())["id"]

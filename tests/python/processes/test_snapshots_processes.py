@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import functools
 import pathlib
 import random
@@ -16,8 +17,10 @@ from typing import Any
 import pytest
 
 from counting_node import ACKNOWLEDGED, WITHOUT_RESULT
+from disks import Disks
 from processes import DEADLINE_S, HERE, Process, Processes, make_random, three_of_kind
 from snapshot_node import CAPTURING, RESTORED, RESTORING, WRITING
+from tunnels import three_behind_tunnels
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -323,3 +326,92 @@ async def test_the_entries_and_files_that_are_kept_stay_few(tmp_path: pathlib.Pa
         # What came while one was taken and its record written is on top.
         assert most < 3 * sum(OFTEN.values()), most
         await processes.assert_all_is_well()
+
+
+# Disks and connections that fail
+
+
+async def test_a_volume_that_runs_short_of_space_has_its_log_truncated(
+    tmp_path: pathlib.Path, chance: random.Random, disks: Disks
+) -> None:
+    async with three_of_kind(Snapshotting, tmp_path, chance.randrange(10**9), log_bytes=16 * MIB) as processes:
+        short = chance.choice(processes.all)
+        disks.fail(f"node-{short.number}", f"space 0 {MIB} *")
+        # More than one file of the log, and too little for a snapshot otherwise.
+        await short.ask("propose", count=3000)
+        await until(lambda: short.said("the disk of the data directory is nearly full"), "a warning")
+        while (await processes.status(short))["first_index"] < 1000:
+            await short.ask("propose", count=1)
+        assert [(await processes.status(other))["snapshot_index"] for other in processes.others(short)] == [0, 0]
+        await processes.assert_counted_once()
+
+
+async def test_a_snapshot_that_fills_the_disk_leaves_the_earlier_one(
+    tmp_path: pathlib.Path, chance: random.Random, disks: Disks
+) -> None:
+    async with three_of_kind(Snapshotting, tmp_path, chance.randrange(10**9)) as processes:
+        full = chance.choice(processes.all)
+        await full.ask("load ballast", bytes_each=MIB)
+        await full.ask("propose", count=10)
+        earlier = await full.ask("snapshot")
+        await full.ask("propose", count=10)
+        disks.fail(f"node-{full.number}", f"write {errno.ENOSPC} {MIB // 2} .part")
+        with pytest.raises(AssertionError, match="the disk is full"):
+            await full.ask("snapshot")
+        await until(functools.partial(has_only_file, full, earlier), "the space to be freed")
+        await full.kill()
+        disks.mend(f"node-{full.number}")
+        await processes.start()
+        await processes.assert_counted_once()
+
+
+async def test_a_follower_refuses_a_snapshot_that_does_not_fit(
+    tmp_path: pathlib.Path, chance: random.Random, disks: Disks
+) -> None:
+    async with often(chance, tmp_path) as processes:
+        await processes.ask(processes.all, "load ballast", bytes_each=3 * MIB)
+        await processes.load()
+        late = chance.choice(processes.all)
+        await lag(processes, late)
+        await processes.stop_load()
+        disks.fail(f"node-{late.number}", f"space 0 {MIB} snapshots")
+        await late.start()
+        needs = "MiB of free space"
+        await until(lambda: late.said(needs), "the follower to log it")
+        await until(lambda: any(other.said(needs) for other in processes.others(late)), "the leader to log it")
+        assert received_bytes(late) == 0
+        disks.mend(f"node-{late.number}")
+        await processes.assert_all_is_well()
+
+
+async def test_a_damaged_snapshot_is_not_restored(tmp_path: pathlib.Path, chance: random.Random) -> None:
+    async with three_of_kind(Snapshotting, tmp_path, chance.randrange(10**9)) as processes:
+        one = chance.choice(processes.all)
+        await one.ask("load ballast", bytes_each=MIB)
+        await one.ask("propose", count=10)
+        await one.ask("snapshot")
+        await one.kill()
+        [file] = files(one)
+        data = bytearray(file.read_bytes())
+        data[len(data) // 2] ^= 1
+        file.write_bytes(data)
+        await one.start()
+        await until(lambda: one.said(f"{file.name} is damaged"), "the node to notice")
+        await one.end()
+        assert RESTORED not in one.stages
+
+
+async def test_a_snapshot_arrives_although_its_connection_breaks(tmp_path: pathlib.Path, chance: random.Random) -> None:
+    seed = chance.randrange(10**9)
+    async with three_behind_tunnels(Snapshotting, tmp_path, seed, **OFTEN, **SLOW) as (processes, tunnels):
+        await processes.ask(processes.all, "load ballast", bytes_each=3 * MIB)
+        await processes.load()
+        late = chance.choice(processes.all)
+        await lag(processes, late)
+        await processes.stop_load()
+        await late.start()
+        await until(lambda: received_bytes(late) > 0 or RESTORED in late.stages, "the transfer to begin")
+        for tunnel in tunnels:
+            tunnel.cut()
+        await processes.assert_all_is_well()
+        assert RESTORED in late.stages

@@ -242,9 +242,10 @@ async def test_a_certificate_that_is_about_to_expire_is_warned_of_until_it_is_re
         done = await ask(node, operator)
         assert re.search(said, done.stdout), done
         authority.tls("node")
-        await asyncio.sleep(1)  # the files are looked at once a second at most
-        assert (await ask(node, operator)).returncode == Status.OK  # a connection has them looked at
-        await until(lambda: node.status().certificates_trouble is None, "the new certificate to be seen")
+        async with asyncio.timeout(DEADLINE_S):
+            while node.status().certificates_trouble is not None:
+                await ask(node, operator)  # a connection has the files looked at, once a second at most
+        assert (await ask(node, operator)).returncode == Status.OK
 
 
 async def test_a_missing_intermediate_is_named_on_both_sides(

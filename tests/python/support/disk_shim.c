@@ -5,7 +5,8 @@
  *
  *     <call> <errno> <after> <name>
  *
- * call   sync (fsync, fdatasync), write, allocate, open (also mkdir), read, or slow (a sync that takes `after` ms)
+ * call   sync (fsync, fdatasync), write, allocate, open (also mkdir), read, slow (a sync that takes `after` ms),
+ *        or space (the volume has `after` bytes free)
  * errno  what the call fails with, as a number
  * after  for write: how many bytes are still written before; the last of them by a short write, as on a full disk
  * name   what the path must end in, or * for any
@@ -23,6 +24,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -178,6 +180,16 @@ int open(const char *path, int flags, ...) {
     mode_t mode = va_arg(rest, mode_t);
     va_end(rest);
     return open64(path, flags, mode);
+}
+
+int statvfs(const char *path, struct statvfs *volume) {
+    int (*real)(const char *, struct statvfs *) = (int (*)(const char *, struct statvfs *))dlsym(RTLD_NEXT, "statvfs");
+    struct fault fault;
+    int is_short = find("space", path, &fault);
+    int status = real(path, volume);
+    if (status == 0 && is_short)
+        volume->f_bfree = volume->f_bavail = (fsblkcnt_t)fault.after / volume->f_frsize;
+    return status;
 }
 
 int mkdir(const char *path, mode_t mode) {

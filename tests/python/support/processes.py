@@ -27,6 +27,7 @@ DEADLINE_S = 60.0
 """Only what never comes takes so long, also on a machine that has many other things to do."""
 SEED_VARIABLE = "AIORAFT_TEST_SEED"
 QUICK_ELECTIONS = {"election_timeout": 0.3, "heartbeat_interval": 0.03}
+PRODUCTION = {field: getattr(aioraft.Config(), field) for field in QUICK_ELECTIONS}
 # Python's tracebacks and Rust's panics; a node's process must leave neither in its log.
 FAULT = re.compile(r"Traceback|panicked|Fatal Python error|never retrieved|Exception ignored")
 
@@ -377,10 +378,12 @@ class Processes:
 
 
 @contextlib.asynccontextmanager
-async def three_of_kind(kind: type[P], folder: pathlib.Path, seed: int, **settings: Any) -> AsyncIterator[P]:
+async def three_of_kind(
+    kind: type[P], folder: pathlib.Path, seed: int, members: dict[int, str] | None = None, **settings: Any
+) -> AsyncIterator[P]:
     """Start three replicas, and end them; those that a test leaves running must end in good order."""
-    with reserved_addresses(3) as members:
-        processes = kind(folder, members, seed, QUICK_ELECTIONS | {"propose_timeout": 20.0} | settings)
+    with reserved_addresses(3) as reserved:
+        processes = kind(folder, members or reserved, seed, QUICK_ELECTIONS | {"propose_timeout": 20.0} | settings)
         try:
             await processes.start()
             yield processes

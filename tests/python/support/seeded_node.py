@@ -13,6 +13,7 @@ from machines import Adder
 
 
 async def main(settings: dict[str, Any]) -> None:
+    say({})
     async with aioraft.Node(**settings, state_machine=Adder(), config=TEST_CONFIG) as node:
         say({"id": node.id})
         say({"total": await node.propose(b"1")})

@@ -534,12 +534,12 @@ async def test_who_closes_after_a_cancelled_get_has_given_the_item_back() -> Non
 
 @pytest.mark.asyncio
 async def test_who_closes_while_a_cancelled_get_takes_an_item_gives_it_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    take, has_taken = Queue._take, asyncio.Event()
+    take, has_taken, is_closing = Queue._take, asyncio.Event(), asyncio.Event()
 
     async def take_slowly(queue: Queue[str], lease: float) -> Any:
         job = await take(queue, lease)
         has_taken.set()
-        await asyncio.sleep(0.05)  # the answer arrives when the client is closing
+        await is_closing.wait()
         return job
 
     async with Cluster(1, lambda: Objects({"it": Queue[str]()})) as cluster:
@@ -552,6 +552,7 @@ async def test_who_closes_while_a_cancelled_get_takes_an_item_gives_it_back(monk
                 await has_taken.wait()
                 getting.cancel()
                 await asyncio.wait([getting])
+                is_closing.set()  # the answer arrives at the first await of the client's close
         async with asyncio.timeout(10):
             assert (await jobs.get()).item == "paint"
 
