@@ -420,7 +420,7 @@ class State:
         The entry is None if the snapshot is from a node without objects. `is_new` says that no entry was applied yet.
         """
         machine: Iterator[bytes] | None
-        fields: dict[str, Fields] = {name: {} for name in self._targets}
+        fields: dict[int, Fields] = {}  # by the object's id, since it can have several names
         for target in self._targets.values():
             target._alarm = None
             for table in target._schema().tables:
@@ -430,7 +430,7 @@ class State:
         else:
             entry, machine, is_whole = self._read(data, fields)
         new = self._known_commands.initial_fields.fields
-        saved = {name: read_fields(target, new[name] | fields[name]) for name, target in self._targets.items()}
+        saved = {name: read_fields(it, new[name] | fields.get(id(it), {})) for name, it in self._targets.items()}
         if self._own is not None and machine is not None:
             self._own.restore(next(machine) if is_whole else machine)
         elif self._own is not None and not is_new:  # a new one has its initial state, as on nodes without a snapshot
@@ -446,7 +446,7 @@ class State:
         return entry, saved
 
     def _read(
-        self, chunks: Iterator[bytes], fields: dict[str, Fields]
+        self, chunks: Iterator[bytes], fields: dict[int, Fields]
     ) -> tuple[Entry | None, Iterator[bytes] | None, bool]:
         """Restore the objects. Return the entry, the chunks of the state machine, and whether these are a single
         value.
@@ -458,7 +458,6 @@ class State:
         head = decode(beginning[len(_BEGINNING) :])
         self._known_commands.restore(head)
         entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
-        first_names: dict[int, str] = {}  # the rows of an object with several names are there for each name
         for chunk in chunks:
             match decode(chunk):
                 case ["object", name, alarm, changed]:
@@ -466,12 +465,11 @@ class State:
                     target._alarm = alarm
                     _fill_tables(target, changed)
                     _check_known(name, changed, self._known_commands.initial_fields.fields[name])
-                    fields[name] = changed
+                    fields[id(target)] = changed
                 case ["rows", name, table, keys, values]:
                     target = self._target(name)
                     _check_known(name, [table], target._schema().tables)
-                    if first_names.setdefault(id(target), name) == name:
-                        getattr(target, table)._restore(keys, values)
+                    getattr(target, table)._restore(keys, values)
                 case ["machine", is_whole]:
                     return entry, chunks, is_whole
                 case other:

@@ -244,6 +244,9 @@ class Table(MutableMapping[K, V]):
     def _restore(self, keys: list[K], values: list[bytes]) -> None:
         if self._is_rewritten:
             values = [self._rewritten(data) for data in values]
+        if not self._rows.keys().isdisjoint(keys):  # a snapshot has the rows once for each name of their object
+            new = {key: data for key, data in zip(keys, values, strict=True) if key not in self._rows}
+            keys, values = list(new), list(new.values())
         self._rows.update(zip(keys, values, strict=True))
         self._checksums.add(keys, values)
 

@@ -464,12 +464,13 @@ def test_a_state_machine_needs_snapshots_of_its_own_kind() -> None:
             Objects({"it": Store()}, machine)
 
 
-def test_an_object_with_two_names_is_restored_once() -> None:
+@pytest.mark.parametrize("names_before", ["ab", "a", "b"])
+def test_an_object_with_two_names_is_restored_once(names_before: str) -> None:
     taken, restored = Store(), Store()
-    first, second = Objects(dict.fromkeys("ab", taken)), Objects(dict.fromkeys("ab", restored))
-    taken.large["bolt"] = Item("bolt", [])
-    second.restore(iter(list(first.snapshot())))
-    assert list(restored.large) == ["bolt"]
+    first, second = Objects(dict.fromkeys(names_before, taken)), Objects(dict.fromkeys("ab", restored))
+    taken.large["bolt"], taken.count = Item("bolt", []), 7
+    second.restore(iter(snapshot(first)))
+    assert (list(restored.large), restored.count) == (["bolt"], 7)
     assert restored.large._digest() == taken.large._digest()
 
 
