@@ -87,6 +87,11 @@ impl Engine {
         &self.applier.state.membership
     }
 
+    /// Whether this node would still know these members after a power loss.
+    pub fn has_durable_members(&self) -> bool {
+        self.writes.members.is_none()
+    }
+
     /// Whether this node is a voter at the engine's applied index.
     pub fn votes(&self) -> bool {
         self.raw.raft.prs().conf().voters().contains(self.id)

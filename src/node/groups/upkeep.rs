@@ -10,7 +10,7 @@ use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::CoordinationAction;
 use crate::engine::group_table::{self, Placement};
 use crate::engine::membership::Change;
-use crate::engine::{preferred_leader, GroupId, NodeId, Token};
+use crate::engine::{preferred_leader, Engine, GroupId, NodeId, Token};
 use crate::node::members::OWN;
 use crate::node::{Node, Packet, Routes};
 use crate::port::DRIVER_TOKEN;
@@ -26,10 +26,11 @@ impl Node {
         if engine.leader().0 != Some(self.id) {
             return false;
         }
+        let has_retired = |group: &Engine, id| group.has_durable_members() && group.membership().retired.contains(id);
         let has_left = |id: NodeId, since: u64| {
             engine.groups().iter().all(|(group, info)| match (&info.placement, self.groups.replicas.get(&group)) {
                 (Some(_), _) => !info.is_on(id),
-                (None, Some(it)) => group >= since || it.replica.engine.membership().retired.contains(id),
+                (None, Some(it)) => group >= since || has_retired(&it.replica.engine, id),
                 (None, None) => false,
             })
         };
@@ -80,8 +81,9 @@ impl Node {
                 None => next_changes(*group, (engine.membership(), &votes), (cluster, &conf), is_connected),
                 Some(placement) => next_moves(placement, (engine.membership(), &votes), cluster, is_connected),
             };
-            let is_settled =
-                |it: &&Placement| changes.is_empty() && !it.leaving.is_empty() && it.has_only_hosts(&votes);
+            // If a power loss undid the last change here, this replica would need the votes of former hosts again.
+            let is_final = changes.is_empty() && engine.has_durable_members();
+            let is_settled = |it: &&Placement| is_final && !it.leaving.is_empty() && it.has_only_hosts(&votes);
             if let Some(placement) = placement.filter(is_settled) {
                 settled.push((*group, placement.version));
             }
