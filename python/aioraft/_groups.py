@@ -100,8 +100,8 @@ class Group(ReplicaCalls[Any], Generic[S]):
         """Do nothing: a group starts with its node."""
 
     async def aclose(self) -> None:
-        """Close the connection, if this process has no copy of the group. Otherwise do nothing: a copy ends with its
-        node, or with `Groups.remove`.
+        """Close the connection, if this object uses the copies of other nodes. Otherwise do nothing: a copy ends with
+        its node, or with `Groups.remove`.
         """
 
     async def __aexit__(
@@ -180,6 +180,9 @@ class Groups(Generic[S]):
         """Return the group called `name`. If there is none, create it.
 
         Any number of processes may call this at the same time: the group is created once.
+
+        If this node has no copy of the group, or its copy is moving away, the result uses the copies of other nodes.
+        Connecting to them needs the group's leader.
 
         `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
 
@@ -493,7 +496,7 @@ _SWEPT_MIN: Final = 16
 
 
 class RemoteGroup(Group[S]):
-    """A group of which this process has no copy."""
+    """A group of which this process has no copy, or only one that is moving away."""
 
     def __init__(
         self,
@@ -591,7 +594,7 @@ class RemoteGroup(Group[S]):
 
 
 class Connections(Generic[S]):
-    """The connections of a process to groups of one kind of which it has no copy."""
+    """The connections of a process to groups of one kind of which it keeps no copy."""
 
     def __init__(self, home: Calls[Any], session_ttl: float, kind: str, make: Callable[[], S]) -> None:
         """`home` is the node or client whose thread and credentials they use."""

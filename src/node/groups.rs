@@ -30,6 +30,7 @@ use self::balance::Balance;
 use self::load::Load;
 pub use self::store::{GroupStore, StoredGroup};
 use super::clients::{is_clients, HostedClients};
+use super::group_clients::REMOVED;
 use super::members::OWN;
 use super::{Node, Output, Replica, Routes};
 use crate::engine::group_table::Presence;
@@ -309,16 +310,24 @@ impl GroupReplica {
         }
     }
 
-    /// The group was removed, or its replica has moved: ends its application and all calls, for this reason.
-    fn abandon(&mut self, reason: &str, outputs: &mut VecDeque<Output>) {
+    /// The replica has moved: like [`Self::end_calls`], but the application's calls end when its group is closed, with
+    /// that reason.
+    fn leave(&mut self, outputs: &mut VecDeque<Output>) {
+        for effect in self.replica.engine.close() {
+            if effect.caller().is_none_or(|token| token == OWN || is_of_tool(token)) {
+                self.run(effect, outputs);
+            }
+        }
+    }
+
+    /// The group was removed: fails the calls of operators' tools. The application's calls end when its group is
+    /// closed.
+    fn refuse_tools(&mut self, outputs: &mut VecDeque<Output>) {
         let calls = self.replica.engine.close();
-        self.own = 0;
         for token in calls.iter().filter_map(Effect::caller).filter(|token| is_of_tool(*token)) {
-            let failure = Failure::Refused { reason: reason.to_owned() };
+            let failure = Failure::Refused { reason: REMOVED.to_owned() };
             outputs.push_back(Output::AnswerTool(token, CallEnd::Failed(failure)));
         }
-        // This fails the application's calls.
-        outputs.push_back(Output::CloseGroup { group: self.replica.group, reason: Some(reason.to_owned()) });
     }
 
     /// Passes the application's applied index to the engine.

@@ -385,7 +385,7 @@ class Group(_ReplicaCalls[Any], Generic[G], of=_groups.Group):
         """Do nothing: a group starts with its node."""
 
     def close(self) -> None:
-        """End this process's connection to the group. There is one only if the process has no copy of the group."""
+        """End this process's connection to the group. There is one only if the process keeps no copy of the group."""
         if self._per_process.runner() is self._made_at:  # not in a forked child
             with contextlib.suppress(NodeClosedError):
                 self._run(lambda group: group.aclose())

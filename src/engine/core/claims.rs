@@ -88,14 +88,16 @@ impl Engine {
 
     /// Reports that groups were created, removed or moved, if there are any.
     pub(super) fn groups_changed(&mut self, groups: Vec<GroupId>) {
-        match self.writes.replays_until {
-            Some(_) => self.finish_replay(),
-            None => self.effects.extend((!groups.is_empty()).then_some(Effect::Groups(groups))),
-        }
+        self.effects.extend((!groups.is_empty()).then_some(Effect::Groups(groups)));
     }
 
-    /// Reports all groups once the log is replayed. Before that, the table may have a group whose log the node has
-    /// deleted (rule G5).
+    /// Whether the engine has yet to apply entries that it had committed before its start. Until then, the table may
+    /// have a group whose log the node has deleted (rule G5).
+    pub fn is_replaying(&self) -> bool {
+        self.writes.replays_until.is_some()
+    }
+
+    /// Reports all groups again when the replay ends.
     pub(super) fn finish_replay(&mut self) {
         let applied = self.applied();
         if self.writes.replays_until.take_if(|commit| *commit <= applied).is_some() {

@@ -17,7 +17,7 @@ use crate::engine::membership::Membership;
 use crate::engine::replicated::Replicated;
 use crate::engine::snapshots::{SnapshotPolicy, Snapshots};
 use crate::engine::transfer::Transfers;
-use crate::engine::{Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
+use crate::engine::{Effect, Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupState, LogReader};
 
@@ -129,6 +129,7 @@ impl Engine {
         let mut applier = Applier::new(own, begin, settings.max_fresh_bytes, founded);
         applier.resume(snapshot, durable.map(|(index, _)| index))?;
         applier.queue.takes_objects = settings.has_objects;
+        let groups = applier.state.groups.iter().map(|(group, _)| group).collect::<Vec<_>>();
         Ok(Self {
             id: settings.id,
             settings: settings.clone(),
@@ -143,7 +144,7 @@ impl Engine {
             peers: Peers::default(),
             rest: Rest::default(),
             has_more: false,
-            effects: Vec::new(),
+            effects: if groups.is_empty() { Vec::new() } else { vec![Effect::Groups(groups)] },
         })
     }
 }

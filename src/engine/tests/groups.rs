@@ -1,6 +1,8 @@
 //! What the first group's engine does for all others (rule G2), when it reports their changes (rule G5), and how a
 //! group rests (rule G3).
 
+use raft::eraftpb::ConfState;
+
 use super::command::CommandKind;
 use super::group_table::TableAction;
 use super::membership::Change;
@@ -50,7 +52,7 @@ fn g5_a_snapshot_is_written_before_a_group_that_it_lacks_is_deleted() {
 }
 
 #[test]
-fn g5_a_replayed_log_does_not_bring_a_removed_group_back() {
+fn g5_all_groups_are_reported_when_the_replay_ends() {
     let mut world = World::led_by(1, 1);
     let (removed, kept) = (create(&mut world, "lobby"), create(&mut world, "attic"));
     // More than the engine applies in one poll.
@@ -58,10 +60,39 @@ fn g5_a_replayed_log_does_not_bring_a_removed_group_back() {
     world.settle();
     change_table(&mut world, &TableAction::Remove { group: removed });
     world.tick(1);
-    world.restart(1);
+    world.start_again(1, None);
+    world.poll(1);
+    assert!(world.machine(1).engine.groups().get(removed).is_some());
+    assert!(world.machine(1).engine.is_replaying());
     world.tick(2);
-    let reported = world.machine(1).groups.iter().flat_map(|(groups, _)| groups.clone());
-    assert_eq!(reported.collect::<Vec<_>>(), [kept]);
+    assert!(!world.machine(1).engine.is_replaying());
+    let reports = &world.machine(1).groups;
+    assert_eq!(reports.last().map(|(groups, _)| groups), Some(&vec![kept]));
+}
+
+#[test]
+fn members_are_durable_once_the_commit_of_their_change_is() {
+    let mut world = World::led_by(1, 2);
+    world.machine(1).engine.handle_change(10, &[Change::Withdraw(2)], false, u64::MAX);
+    let alone = ConfState { voters: vec![1], ..Default::default() };
+    for round in 0.. {
+        assert!(round < 100, "the change is not made");
+        world.sync(1);
+        world.poll(2);
+        world.sync(2);
+        world.poll(2);
+        for (from, to, packet) in std::mem::take(&mut world.network) {
+            world.deliver(from, to, packet);
+        }
+        world.poll(1);
+        if world.machine(1).engine.conf_state() == alone {
+            break;
+        }
+    }
+    assert!(!world.machine(1).engine.has_durable_members());
+    world.sync(1);
+    world.poll(1);
+    assert!(world.machine(1).engine.has_durable_members());
 }
 
 #[test]

@@ -15,6 +15,7 @@ impl Node {
     /// # Errors
     /// The log of a group cannot be continued.
     pub(in crate::node) fn update_groups(&mut self, changed: &[GroupId], routes: &dyn Routes) -> Result<(), Fault> {
+        let is_replaying = self.replica.engine.is_replaying();
         for group in changed {
             let Some(info) = self.replica.engine.groups().get(*group).cloned() else {
                 self.remove_group(*group);
@@ -23,6 +24,8 @@ impl Node {
             let (presence, is_here) = (info.presence(self.id), info.is_on(self.id));
             let before = self.groups.replicas.get_mut(group).map(|it| std::mem::replace(&mut it.presence, presence));
             match before {
+                // Its log may have been deleted, because an entry that is yet to be replayed removes it (rule G5).
+                None if is_here && is_replaying && !self.groups.store.stored.contains_key(group) => continue,
                 None if is_here => self.add_group(*group, &info, routes)?,
                 Some(Presence::Host | Presence::Leaving) if !is_here => self.leave_group(*group),
                 _ => {}
@@ -76,7 +79,9 @@ impl Node {
         it.clients = None;
         if let Application::Open(_) = it.application {
             it.application = Application::Closed;
-            it.abandon("its copy has moved to another node: open it again", &mut self.outputs);
+            it.leave(&mut self.outputs);
+            let reason = "its copy has moved to another node: open it again".to_owned();
+            self.put(Output::CloseGroup { group, reason: Some(reason) });
         }
         self.groups.served.remove(&group);
         self.dismiss_clients(group, Problem::Elsewhere, "the group has moved to other nodes");
@@ -96,7 +101,8 @@ impl Node {
             self.groups.awake.remove(&group);
             self.groups.served.remove(&group);
             self.groups.share_memory();
-            it.abandon(REMOVED, &mut self.outputs);
+            it.refuse_tools(&mut self.outputs);
+            self.put(Output::CloseGroup { group, reason: Some(REMOVED.to_owned()) });
             self.dismiss_clients(group, Problem::Refused, REMOVED);
         }
         self.deliver(Completion::GroupRemoved { group });

@@ -229,7 +229,7 @@ async def test_copies_move_from_a_lost_node_and_nothing_is_lost(
         for name in NAMES:
             await (await carts[0].open(name)).state.put("bolt", int(name))
         lost = cluster.nodes[3].id
-        await until(lambda: copies_of(carts[3]), "the node has its share")
+        await until(lambda: len(copies_of(carts[3])) > 0, "the node has its share")
         await cluster.crash(lost)
         here = carts[:3]
         await until(lambda: all(copies(here, name) == [1, 2, 3] for name in NAMES), "all copies are there again")
@@ -254,7 +254,7 @@ async def test_a_restarted_node_uses_groups_where_they_have_moved(
             await (await carts[0].open(name)).state.put("bolt", int(name))
         for _ in range(2):
             await until(lambda: {len(copies(carts, name)) for name in NAMES} == {3}, "no copy is moving")
-            await until(lambda: copies_of(carts[3]), "node 4 has its share")
+            await until(lambda: len(copies_of(carts[3])) > 0, "node 4 has its share")
             await cluster.crash(4)
             await until(lambda: all(copies(carts[:3], name) == [1, 2, 3] for name in NAMES), "all copies have moved")
             back = carts[3] = (await cluster.restart(4)).groups("carts", Dict[int], replicas=3)

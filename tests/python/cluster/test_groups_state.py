@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import functools
+import logging
 import pathlib
 from collections.abc import Sequence
 from typing import Any, TypeVar
@@ -89,6 +90,26 @@ async def test_the_leaders_of_many_groups_are_on_all_nodes(raft_cluster: RaftClu
 
 
 # Restarts
+
+
+async def test_a_removed_group_does_not_return_while_the_log_is_replayed(
+    raft_cluster: RaftCluster, tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG, "aioraft.driver")
+    async with raft_cluster(1, Adder, data_dir=tmp_path) as cluster:
+        [sums] = groups_of(cluster.nodes, "sums", Kept)
+        await asyncio.gather(sums.open("removed"), sums.open("kept"))
+        for _ in range(4):  # more than a node replays in one step
+            await cluster.nodes[0].propose(b" " * 400_000 + b"1")
+        await sums.remove("removed")
+        await cluster.nodes[0].propose(b"1")  # after the deletion of the group's log
+        await cluster.crash(1)
+        caplog.clear()
+        back = await cluster.restart(1)
+        await back.propose(b"1")
+        await back.aclose()
+        assert 'has a replica of sums "kept"' in caplog.text
+        assert 'has a replica of sums "removed"' not in caplog.text
 
 
 async def test_all_groups_come_back_from_the_disk(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:

@@ -378,12 +378,15 @@ class Processes:
 
 
 @contextlib.asynccontextmanager
-async def three_of_kind(
-    kind: type[P], folder: pathlib.Path, seed: int, members: dict[int, str] | None = None, **settings: Any
-) -> AsyncIterator[P]:
-    """Start three replicas, and end them; those that a test leaves running must end in good order."""
+async def three_of_kind(kind: type[P], folder: pathlib.Path, seed: int, **settings: Any) -> AsyncIterator[P]:
+    """Start three replicas, and end them; those that a test leaves running must end in good order.
+
+    The setting `members` replaces their addresses.
+    """
     with reserved_addresses(3) as reserved:
-        processes = kind(folder, members or reserved, seed, QUICK_ELECTIONS | {"propose_timeout": 20.0} | settings)
+        processes = kind(
+            folder, settings.pop("members", reserved), seed, QUICK_ELECTIONS | {"propose_timeout": 20.0} | settings
+        )
         try:
             await processes.start()
             yield processes
