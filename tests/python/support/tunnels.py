@@ -31,8 +31,9 @@ class Tunnel:
 
     def cut(self) -> None:
         """Break the connections that there are."""
-        while self._writers:
-            self._writers.pop().transport.abort()
+        for writer in self._writers:
+            writer.transport.abort()
+        self._writers.clear()
 
     def inject(self, data: bytes) -> None:
         """Send `data` to both ends of the connections that there are."""
