@@ -611,7 +611,10 @@ class InitialFields:
 
     def __init__(self, targets: Mapping[str, Replicated]) -> None:
         self._targets = targets
-        self.fields = {name: write_fields(target) for name, target in targets.items()}
+        of_object = {id(target): write_fields(target) for target in targets.values()}
+        self.fields = {name: of_object[id(target)] for name, target in targets.items()}
+        self._taken: set[tuple[int, str]] = set()
+        """The fields that have their values from the log, with their object's id: it can have several names."""
         self.said: dict[str, Fields] = {}
         """All initial values from the log, including those of objects and fields that this build does not have."""
 
@@ -628,7 +631,7 @@ class InitialFields:
 
     def _take_over(self, name: str, fresh: Fields) -> None:
         new, target = self.fields[name], self._targets[name]
-        changed = {field: data for field, data in fresh.items() if new.get(field, data) != data}
+        changed = {field: data for field, data in self._untaken(name, fresh).items() if new[field] != data}
         if changed:
             new |= changed
             target.load(read_fields(target, write_fields(target) | changed))
@@ -636,5 +639,14 @@ class InitialFields:
     def restore(self, said: dict[str, Fields]) -> None:
         """Replace the values from the log by those in a snapshot."""
         self.said = said
-        for name, new in self.fields.items():
-            new |= {field: data for field, data in said.get(name, {}).items() if field in new}
+        self._taken.clear()
+        for name, fields in said.items():
+            if name in self._targets:
+                self.fields[name] |= self._untaken(name, fields)
+
+    def _untaken(self, name: str, fields: Fields) -> Fields:
+        """Return those of `fields` that the object has, and has no value from the log for. Record them as taken."""
+        key, known = id(self._targets[name]), self.fields[name]
+        found = {field: data for field, data in fields.items() if field in known and (key, field) not in self._taken}
+        self._taken.update((key, field) for field in found)
+        return found

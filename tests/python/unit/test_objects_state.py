@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 import aioraft
-from aioraft._entries import OBJECT
+from aioraft._entries import OBJECT, TIME
 from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table
 from aioraft.objects import _replicated as _schema
 from aioraft.objects._values import head
@@ -472,6 +472,18 @@ def test_an_object_with_two_names_is_restored_once(names_before: str) -> None:
     second.restore(iter(snapshot(first)))
     assert (list(restored.large), restored.count) == (["bolt"], 7)
     assert restored.large._digest() == taken.large._digest()
+
+
+def test_an_object_with_a_second_name_keeps_the_initial_values_of_the_first() -> None:
+    old, replayed, restored = Store(), Store(), Store()
+    replayed.count = restored.count = 2  # another default
+    machines = [Objects({"a": old}), *(Objects(dict.fromkeys("ab", store)) for store in (replayed, restored))]
+    notes = [machine._knowledge.note(1, asks=False) for machine in machines[:2]]
+    for machine in machines[:2]:
+        for index, note in enumerate(notes, 1):
+            machine.apply(aioraft.Entry(index, 1, note, kind=TIME))
+    machines[2].restore(iter(snapshot(machines[0])))
+    assert [old.count, replayed.count, restored.count] == [0, 0, 0]
 
 
 def test_an_object_belongs_to_one_node() -> None:
