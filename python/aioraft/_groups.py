@@ -257,7 +257,7 @@ class Groups(Generic[S]):
             self._connections = Connections(node, _SESSION_TTL_S, self._kind, self._make)
         addresses = [peer.address for peer in node.status().peers]
         if name in self._leaving and (own := node.members().get(node.id)) is not None:
-            addresses.append(own.address)  # its copy may be the only one yet
+            addresses.insert(0, own.address)  # the new copies may not have caught up yet
         return await self._connections.get(name, group_id, [address for address in addresses if address])
 
     def _record(self, group_id: int, found: _Found) -> list[Callable[[], None]]:
