@@ -253,8 +253,7 @@ async def test_a_restarted_node_uses_groups_where_they_have_moved(
         for name in NAMES:
             await (await carts[0].open(name)).state.put("bolt", int(name))
         for _ in range(2):
-            await until(lambda: {len(copies(carts, name)) for name in NAMES} == {3}, "no copy is moving")
-            await until(lambda: len(copies_of(carts[3])) > 0, "node 4 has its share")
+            await until(functools.partial(is_settled_on, carts, 4), "node 4 has its share, and no copy is moving")
             await cluster.crash(4)
             await until(lambda: all(copies(carts[:3], name) == [1, 2, 3] for name in NAMES), "all copies have moved")
             back = carts[3] = (await cluster.restart(4)).groups("carts", Dict[int], replicas=3)
@@ -296,6 +295,12 @@ async def test_open_returns_no_copy_that_is_moving_away(raft_cluster: RaftCluste
             with pytest.raises(aioraft.FatalError, match="its copy has moved to another node"):
                 await waiting
         assert await opened.state.get("bolt") == int(name)
+
+
+def is_settled_on(groups: list[aioraft.Groups[Any]], number: int) -> bool:
+    """Whether that node has copies, and each group has three."""
+    of_groups = [copies(groups, name) for name in NAMES]
+    return any(number in nodes for nodes in of_groups) and all(len(nodes) == 3 for nodes in of_groups)
 
 
 def copies_of(groups: aioraft.Groups[Any]) -> set[str]:

@@ -188,17 +188,18 @@ async def test_a_slow_disk_costs_the_others_nothing(tmp_path: pathlib.Path, disk
         terms = {process.number: process.leaderships[-1] for process in processes.all}
         changes = {process.number: len(process.leaderships) for process in processes.all}
 
-        disks.fail(f"node-{one.number}", f"slow 0 {SLOW_MS} *")
+        disks.fail(f"node-{one.number}", "hang 0 0 *")
         own = one.asking("propose", count=1)
         await until(lambda: disks.was_hit(f"node-{one.number}"), "an fsync to be under way")
+        hangs = asyncio.create_task(asyncio.sleep(SLOW_MS / 1000))
         before = await one.ask("status")
         for results in await processes.ask(others, "propose", count=500):
             assert results == [1] * 500
         # More heartbeats than an election needs to be called would be missing by now, and it says so while it waits.
         await until(lambda: one.said("an fsync of the log has been under way for "), "a warning")
+        await hangs
         during = await one.ask("status")
         assert during["fsyncs"] == before["fsyncs"]
-        assert during["fsync_max_ns"] < SLOW_MS * 1e6  # all this happened while that one fsync was under way
         assert during["commit"] >= before["commit"] + 1000 or role == "follower"
         disks.mend(f"node-{one.number}")
         assert await own == [1]

@@ -17,13 +17,15 @@ from collections.abc import Mapping
 
 import pytest
 
+import aioraft
 import ending_node
 from counting_node import PADDING_BYTES
-from processes import DEADLINE_S, HERE, PRODUCTION, make_random, reserved_addresses, three_processes
+from processes import DEADLINE_S, HERE, make_random, reserved_addresses, three_processes
 
 pytestmark = pytest.mark.asyncio
 
 IN_FLIGHT = 16
+PRODUCTION = {field: getattr(aioraft.Config(), field) for field in ("election_timeout", "heartbeat_interval")}
 A_MOMENT_S = 20.0  # on a machine that is busy; an end that waits for what does not come takes a minute at least
 
 

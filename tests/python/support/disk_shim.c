@@ -6,7 +6,7 @@
  *     <call> <errno> <after> <name>
  *
  * call   sync (fsync, fdatasync), write, allocate, open (also mkdir), read, slow (a sync that takes `after` ms),
- *        or space (the volume has `after` bytes free)
+ *        hang (a sync that lasts until the fault is gone), or space (the volume has `after` bytes free)
  * errno  what the call fails with, as a number
  * after  for write: how many bytes are still written before; the last of them by a short write, as on a full disk
  * name   what the path must end in, or * for any
@@ -101,6 +101,8 @@ static int sync_file(int file, const char *name) {
         struct timespec pause = {fault.after / 1000, fault.after % 1000 * 1000000};
         nanosleep(&pause, NULL);
     }
+    while (find_open("hang", file, &fault))
+        usleep(20000);
     if (find_open("sync", file, &fault))
         return fail(fault.error);
     int (*real)(int) = (int (*)(int))dlsym(RTLD_NEXT, name);

@@ -27,7 +27,7 @@ DEADLINE_S = 60.0
 """Only what never comes takes so long, also on a machine that has many other things to do."""
 SEED_VARIABLE = "AIORAFT_TEST_SEED"
 QUICK_ELECTIONS = {"election_timeout": 0.3, "heartbeat_interval": 0.03}
-PRODUCTION = {field: getattr(aioraft.Config(), field) for field in QUICK_ELECTIONS}
+PATIENT = {"propose_timeout": 20.0, "read_timeout": DEADLINE_S / 2}
 # Python's tracebacks and Rust's panics; a node's process must leave neither in its log.
 FAULT = re.compile(r"Traceback|panicked|Fatal Python error|never retrieved|Exception ignored")
 
@@ -384,9 +384,7 @@ async def three_of_kind(kind: type[P], folder: pathlib.Path, seed: int, **settin
     The setting `members` replaces their addresses.
     """
     with reserved_addresses(3) as reserved:
-        processes = kind(
-            folder, settings.pop("members", reserved), seed, QUICK_ELECTIONS | {"propose_timeout": 20.0} | settings
-        )
+        processes = kind(folder, settings.pop("members", reserved), seed, QUICK_ELECTIONS | PATIENT | settings)
         try:
             await processes.start()
             yield processes
