@@ -174,7 +174,8 @@ class ChangesMembers(abc.ABC):
 
     They raise:
     - `ConfigError`: an argument is wrong. Nothing has changed.
-    - `MembershipError`: the change is not possible, and the message says why. Nothing has changed.
+    - `MembershipError`: the change is not possible, and the message says why. Nothing has changed, except that
+      `replace` may have added its learner.
     - `MembershipTimeoutError` (also a TimeoutError): the deadline passed. The message says what delayed the change, and
       `outcome` whether it may still take effect.
     - `RemovedError` (a `FatalError`): this node itself was removed meanwhile.

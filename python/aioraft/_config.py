@@ -102,8 +102,8 @@ class Config:
     """How many entries before a snapshot stay in the log, up to a size of about `snapshot_bytes`. A follower that lacks
     only these gets them, and not the whole snapshot."""
     log_bytes: int = 256 * _MIB
-    """When the log's files have this many bytes, the node removes those that a snapshot replaces. On a volume of less
-    than 2 GiB, `log_bytes`, `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the volume."""
+    """When the log's files have this many bytes, the node removes those that a snapshot replaces. `log_bytes`,
+    `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the volume."""
     snapshot_rate: int = 64 * _MIB
     """A node sends at most this many bytes of snapshots per second, to all followers together."""
     max_clients: int = 4096
@@ -498,7 +498,10 @@ _DAY_S: Final = 24 * _HOUR_S
 
 
 def warn_if_milliseconds(what: str, seconds: float, *, most: float | None = None) -> None:
-    """Warn if `seconds` is probably in milliseconds: above `most` or, if that is None, a multiple of 500."""
+    """Warn if `seconds` is probably in milliseconds: above `most` or, if that is None, a multiple of 500.
+
+    Whole days are accepted in the first case, whole hours in the second.
+    """
     if most is None:
         is_strange = _STEP <= seconds <= _MOST and seconds % _STEP == 0 and seconds % _HOUR_S != 0
     else:

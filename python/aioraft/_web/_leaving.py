@@ -153,7 +153,7 @@ class Leaving:
 def handle_signals_first(node: Calls[Any], linger: float = 0.0) -> Callable[[], None]:
     """Handle signals before a server that uses `signal.signal`, as uvicorn does. Return the function that undoes this.
 
-    With other servers it changes nothing: an event loop with handlers of its own still gets the signals.
+    A server that uses `loop.add_signal_handler` gets the signal at once, while leadership is being transferred.
     """
     watch = Recorder.of(node)
     if watch.is_guarded or threading.current_thread() is not threading.main_thread():
@@ -183,6 +183,6 @@ def handle_signals_first(node: Calls[Any], linger: float = 0.0) -> Callable[[], 
 
 
 def _is_listening(server: object) -> bool:
-    """Whether uvicorn still listens. After `--limit-max-requests` it ends without a signal, and waits for streams."""
+    """Whether uvicorn still listens. At `--limit-max-requests` it stops without a signal, but waits for `/events`."""
     sockets: list[asyncio.Server] = getattr(server, "servers", [])
     return not sockets or any(one.is_serving() for one in sockets)
