@@ -141,6 +141,7 @@ def _signals(under: Under) -> Generator[asyncio.Future[int]]:
 
     def take(number: signal.Signals) -> None:
         if under.has_begun:
+            under.is_stopping |= number != signal.SIGHUP  # which often means "reload"
             under.send(number, from_terminal=number == signal.SIGINT)
         elif not stopped.done():
             stopped.set_result(number)
@@ -173,16 +174,20 @@ async def _work(kind: str, arguments: argparse.Namespace, config: Config, under:
         async with lock as grant:
             under.begin({"AIORAFT_LOCK": arguments.name, "AIORAFT_TOKEN": str(grant.token)})
             try:
-                return await under.wait()
+                status = await under.wait()
+                await under.end_rest(arguments.ttl)
             except asyncio.CancelledError:
                 await under.end()
                 raise
+            return status
 
 
 _ENDING = """
 The exit status is that of the command, or 128 plus the number of the signal that has ended it. If the lock is lost, the
-command gets SIGTERM, then SIGKILL. Signals to `aioraft lock` are passed on to it. AIORAFT_TOKEN in its environment is
-the fencing token, which grows from one holder to the next: let the system that it writes to refuse smaller ones.
+command gets SIGTERM, then SIGKILL. Signals to `aioraft lock` are passed on to it. After SIGTERM or SIGINT without a
+terminal, processes that it leaves behind have --ttl seconds to end under the lock, and are then killed. AIORAFT_TOKEN
+in its environment is the fencing token, which grows from one holder to the next: let the system that it writes to
+refuse smaller ones.
 """
 
 
@@ -224,6 +229,8 @@ class Under:
         self._ended = watch(self._pid)
         self.has_begun = False
         """Whether `begin` was called."""
+        self.is_stopping = False
+        """Whether the command was asked to end by a signal that this process has passed on."""
         self._status: int | None = None
 
     def begin(self, environment: Mapping[str, str]) -> None:
@@ -244,6 +251,29 @@ class Under:
             finally:
                 loop.remove_reader(self._ended)
         return self._reap()
+
+    async def end_rest(self, seconds: float) -> None:
+        """If the command was stopped, wait this long for the processes that it has started, and then kill them.
+
+        A shell ends at once, while its children may still be at work, or may have missed the signal.
+        """
+        if not (self.is_stopping and self._has_group):
+            return
+        deadline = time.monotonic() + seconds
+        while self._has_rest():
+            if time.monotonic() >= deadline:
+                self.send(signal.SIGKILL)
+                return
+            await asyncio.sleep(_GUARD_POLL_S)
+
+    def _has_rest(self) -> bool:
+        with contextlib.suppress(ChildProcessError):  # process 1 of a container inherits them
+            os.waitpid(-self._pid, os.WNOHANG)
+        try:
+            os.killpg(self._pid, 0)
+        except (ProcessLookupError, PermissionError):
+            return False
+        return True
 
     async def end(self) -> None:
         """Ask the command to end, and kill it after `grace` seconds."""
@@ -314,7 +344,7 @@ def _become(command: list[str], reading: int, *, has_group: bool) -> NoReturn:
 _PR_SET_PDEATHSIG = 1
 
 _GUARD_POLL_S = 0.02
-"""How often an `OrphanGuard` checks whether the command has ended: only a parent can wait for that."""
+"""How often to check whether processes of the command have ended: only a parent can wait for that."""
 
 
 class ExitWatch(Protocol):

@@ -198,6 +198,24 @@ async def test_the_command_gets_one_sigterm_when_what_holds_the_lock_is_killed(r
             assert await process.stdout.read() in (b"SIGTERM\n", b"")
 
 
+async def test_a_stopped_script_keeps_the_lock_until_its_children_have_ended(
+    raft_cluster: RaftCluster, tmp_path: pathlib.Path
+) -> None:
+    done = tmp_path / "done"
+    slow = f"(trap 'sleep 0.5; touch {done}; exit' TERM; echo runs; while :; do sleep 0.05; done) 2>/dev/null"
+    deaf = "(trap '' TERM; echo runs; exec sleep 100)"
+    async with raft_cluster(1, Adder) as cluster:
+        (node,) = cluster.nodes
+        async with running(*under(node, "sh", "-c", f"{slow} & {deaf} & wait", options=("--ttl", "3"))) as process:
+            assert process.stdout is not None
+            assert [await process.stdout.readline() for _ in range(2)] == [b"runs\n"] * 2
+            process.terminate()
+            async with node.lock("backup"):
+                assert done.exists()
+            await process.communicate()  # until no child has the pipe any more
+            assert process.returncode == 128 + signal.SIGTERM
+
+
 async def test_who_is_elected_is_seen_by_the_nodes(raft_cluster: RaftCluster) -> None:
     async def stand() -> None:
         async with node.election("backup"):
