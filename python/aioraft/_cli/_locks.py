@@ -375,7 +375,10 @@ else:
 
 
 def end_with_parent() -> None:
-    """On Linux, have this process get SIGTERM when its parent ends, however that ends."""
+    """On Linux, have this process get SIGTERM when its parent ends, however that ends.
+
+    The signal can come once for each thread of the parent, because the process is passed from thread to thread.
+    """
     if sys.platform == "linux":
         import ctypes  # no other command needs it
 

@@ -187,15 +187,22 @@ while True:
 """
 
 
-async def test_the_command_gets_one_sigterm_when_what_holds_the_lock_is_killed(raft_cluster: RaftCluster) -> None:
-    async with raft_cluster(1, Adder) as cluster:
-        (node,) = cluster.nodes
-        async with running(*under(node, sys.executable, "-c", COUNTS_SIGNALS)) as process:
-            assert process.stdout is not None
-            assert await process.stdout.readline() == b"runs\n"
-            process.kill()
-            # On a busy machine SIGKILL can come before the first line.
-            assert await process.stdout.read() in (b"SIGTERM\n", b"")
+ONE_THREAD = """
+import signal, sys
+from aioraft._cli._locks import Under
+Under(sys.argv[1:], 0.5).begin({"AIORAFT_LOCK": "backup"})
+signal.pause()
+"""
+"""Runs a command as `aioraft lock` does, but without a client's threads: Linux may repeat its signal for each."""
+
+
+async def test_the_guard_adds_no_second_sigterm_when_what_holds_the_lock_is_killed() -> None:
+    async with running(sys.executable, "-c", COUNTS_SIGNALS, program=("-c", ONE_THREAD)) as process:
+        assert process.stdout is not None
+        assert await process.stdout.readline() == b"runs\n"
+        process.kill()
+        # On a busy machine SIGKILL can come before the first line.
+        assert await process.stdout.read() in (b"SIGTERM\n", b"")
 
 
 async def test_a_stopped_script_keeps_the_lock_until_its_children_have_ended(
