@@ -30,7 +30,7 @@ pub enum Phase {
     New,
     /// Its driver runs.
     Running,
-    /// Its driver has been asked to end, because the node was closed or the state machine failed.
+    /// It is ending: the node was closed, the state machine failed, or, for a group, its node has ended.
     Closing,
     /// Its driver has ended.
     Stopped,
@@ -218,7 +218,7 @@ impl Core {
         drop(state);
         drop(unused);
         let cause = self.cause(py);
-        // The writer of a snapshot then finds that the snapshot has ended.
+        // Wakes the writers of snapshots, which find them abandoned.
         for (capture, future) in captures {
             capture.get().abandon();
             self.futures.resolve(py, future.bind(py), py.None());

@@ -66,7 +66,7 @@ impl From<StorageError> for InspectError {
 }
 
 /// Reports on a data directory. If a running node uses it, the report shows the state at some recent moment. This
-/// function writes nothing and takes no lock. The report shows the first group in full, or the `wanted` one if there is
+/// function writes nothing and keeps no lock. The report shows the first group in full, or the `wanted` one if there is
 /// one of that name.
 ///
 /// # Errors

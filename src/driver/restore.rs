@@ -23,7 +23,7 @@ use crate::storage::{self, StorageError, WriteBatch};
 /// A directory that new file systems contain.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 
-/// Why nothing was restored. The directory is unchanged.
+/// Why nothing was restored. Files that were written are removed, if possible.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The directory is not empty.
@@ -113,7 +113,7 @@ pub struct Restored {
 /// not exist.
 ///
 /// # Errors
-/// The backup cannot be restored. The directory is unchanged.
+/// The backup cannot be restored. Files that were written are removed, if possible.
 pub fn restore(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, RestoreError> {
     let backup = backup::open(file)?;
     let was_there = check_empty(dir)?;

@@ -1,7 +1,8 @@
 //! A group without work rests: its replicas get no ticks, and its leader sends no heartbeats (rule G3).
 //!
-//! The leader announces this in its last heartbeat, and a follower that has the whole log then rests too. Any event
-//! wakes a replica. A follower that wakes by itself wakes its leader, whose heartbeats it would miss otherwise.
+//! The leader announces this in its last heartbeat, and a follower that has the whole log then rests too. Any event but
+//! an answer to a heartbeat wakes a replica. A follower that wakes by itself wakes its leader, whose heartbeats it
+//! would miss otherwise.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, INVALID_ID};
@@ -16,8 +17,8 @@ const LAST: &[u8] = b"rest";
 /// earlier heartbeats may arrive when it already rests.
 const WAKE: &[u8] = b"wake";
 
-/// For how many ticks a leader must have been idle before it rests. The last heartbeat replaces an ordinary one, so a
-/// group that is used again soon loses nothing.
+/// For how many ticks a leader must have been idle before it rests. This can be short: the last heartbeat replaces an
+/// ordinary one, so resting adds no message.
 const IDLE_TICKS: u64 = 2;
 
 /// For how many ticks a follower may finish its work before it rests.

@@ -42,8 +42,8 @@ pub struct Balance {
     reported: Option<u64>,
     /// The load that each peer has reported. Peers without a report are missing.
     peers: BTreeMap<NodeId, f64>,
-    /// The load that this node has transferred to each peer since that peer's last report. It is forgotten with the
-    /// next choice, because a transfer can fail.
+    /// The load that this node has transferred to each peer since that peer's last report. A transfer can fail, so
+    /// this is cleared before the next transfer.
     given: BTreeMap<NodeId, f64>,
     /// How many times this node has let busier nodes transfer first.
     waited: usize,
@@ -184,7 +184,7 @@ mod tests {
     use crate::engine::preferred_leader;
     use crate::node::LOAD_WARM_UP;
 
-    /// The time for which a group stays where it is.
+    /// The fewest seconds between two moves of a group.
     const STAYS: u64 = 10;
 
     /// Nodes that do what `Node::tick_groups` does, once in a second.

@@ -15,12 +15,11 @@ const WORDS_SPARE: usize = 5;
 /// The smallest command that a client proposes, with its header.
 const COMMAND_BYTES_MIN: u64 = 104;
 
-/// How many entries a log may hold beyond the number that follows from the snapshot settings: one snapshot may be in
-/// progress, and one may have failed.
+/// How many entries a log may hold beyond the number that follows from the snapshot settings.
 const ENTRIES_SPARE: u64 = 100;
 
-/// A log that is too long must shrink within this time, also while the leader keeps entries for a slow follower. The time
-/// begins anew when a link becomes slow, because such faults can follow each other for longer.
+/// A log that is too long must stop growing within this time, also while the leader keeps entries for a slow follower.
+/// Each new slow link restarts this time, since a series of them can outlast it.
 const COMPACTED_WITHIN: Time = 20 * SECOND;
 
 pub struct Bounds {
@@ -79,13 +78,13 @@ impl Checker for Bounds {
         let span = self.spans.entry(scene.machine).or_default();
         *span = sizes.span.max(*span);
         if sizes.session_words > *span / 64 + WORDS_SPARE {
-            return Err(format!("its session takes {} words for {span} numbers in flight", sizes.session_words));
+            return Err(format!("its session's bitmap has {} words for {span} sequence numbers", sizes.session_words));
         }
         if sizes.proposals > *open_calls {
             return Err(format!("it holds {} proposals, and {open_calls} calls are open", sizes.proposals));
         }
         let grows = self.kept.insert(scene.machine, sizes.kept_entries).is_some_and(|kept| kept < sizes.kept_entries);
-        // A log may grow by the size of the last snapshot before the next snapshot is taken.
+        // A log may grow by the size of the last snapshot before the next snapshot is taken, which may fail once.
         let allowed = self.kept_entries.saturating_add(2 * sizes.snapshot_bytes / COMMAND_BYTES_MIN);
         if sizes.kept_entries <= allowed {
             self.long_since.remove(&scene.machine);

@@ -29,7 +29,7 @@ pub struct MembersChecker {
     states: BTreeMap<u64, ModelMembers>,
     /// When the last joint configuration was entered.
     joint_since: Time,
-    /// The indexes of commands that must be applied.
+    /// The indexes of commands that may be applied.
     counts: BTreeSet<u64>,
     /// What became of the membership changes in the log, by index.
     became: BTreeMap<u64, (Vec<Change>, Became)>,
@@ -60,7 +60,7 @@ impl MembersChecker {
         while self.through < cursors.applied {
             let index = self.through + 1;
             let Some(link) = scene.logs.at(scene.machine, index) else {
-                return Err(format!("no machine has appended entry {index}, and its log begins later"));
+                return Err(format!("entry {index} is before this log's start, and in no other log"));
             };
             self.through = index;
             let Some(effect) = self.effects.remove(&(index, link.term)) else {
@@ -123,7 +123,7 @@ impl MembersChecker {
         match how {
             ChangeEnded::Done { index, ids } => {
                 let Some((changes, became)) = self.became.get(index) else {
-                    return Err(format!("call {call} is done at {index}, where no change stands"));
+                    return Err(format!("call {call} reports entry {index}, which is no change"));
                 };
                 if *changes != asked || *became == Became::Refused || ids.len() != asked.len() {
                     return Err(format!("call {call} is done at {index}, where {changes:?} was {became:?}"));
@@ -190,14 +190,14 @@ impl Checker for MembersChecker {
                 if applied.index <= self.through && !self.counts.contains(&applied.index) =>
             {
                 let origin = applied.command.header().origin;
-                return Err(format!("it applied entry {} of node {origin}, which does not count", applied.index));
+                return Err(format!("it applied entry {} of node {origin} instead of skipping it", applied.index));
             }
             MachineEvent::CalledForChange { call, changes, .. } => drop(self.calls.insert(*call, changes.to_vec())),
             MachineEvent::ChangeCallEnded { call, how } => return self.ended(*call, how),
             MachineEvent::Displaces { id, is_healthy: true } => {
-                return Err(format!("it takes the place of node {id}, which has lost nothing"));
+                return Err(format!("it asks to replace node {id}, whose disk is intact"));
             }
-            // A node that had not caught up cannot distinguish its removal from an earlier recovery without it.
+            // A removed node that lags may conclude that a recovery has left it out, so both count as removals.
             MachineEvent::Stopped { why: Stopped::Removed(id) | Stopped::Superseded(id) } => {
                 self.left.insert(*id);
             }
@@ -214,7 +214,7 @@ impl Checker for MembersChecker {
             let stands = self.became.range(..=index).any(|(_, (changes, _))| mark_of(changes) == Some(*call));
             let is_marked = self.stands.contains_key(call);
             if is_marked && !stands {
-                return Err(format!("call {call} ended as decided by {index}, and was not"));
+                return Err(format!("call {call} was reported as done, but is not in effect at {index}"));
             }
         }
         if ending.recovers && self.model.state.is_joint() && self.joint_since + LEFT_WITHIN < END {
@@ -234,7 +234,7 @@ impl Checker for MembersChecker {
 fn mark_of(changes: &[Change]) -> Option<u64> {
     changes.iter().find_map(|change| match change {
         Change::AddLearner { member, .. } => member.metadata.get("call")?.parse().ok(),
-        // Metadata that contains a node's name repeats what the member already had, so a number in it belongs to an
+        // An update with a name comes from the node itself. It copies the old metadata, which has the number of an
         // earlier call.
         Change::Update { metadata, .. } => {
             let noted = metadata.as_ref().filter(|metadata| !metadata.contains_key(NAME));

@@ -57,7 +57,7 @@ pub(in crate::transport) fn probe(socket: &SockRef<'_>, interval: Duration) -> i
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(interval).with_retries(PROBES))
 }
 
-/// Ends a connection if sent data is not acknowledged for `limit`. Meanwhile the system sends no probes.
+/// Ends a connection if sent data is not acknowledged for `limit`. Keepalive skips such connections.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(limit))
@@ -121,7 +121,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn a_lost_syn_does_not_hide_for_a_second_that_the_listener_has_closed() {
-        // The longest of these shows only how busy the machine is.
+        // The median counts, because a busy machine can delay one run.
         let mut took = [Duration::ZERO; 3];
         for one in &mut took {
             *one = refusal_after_a_lost_syn().await;

@@ -637,7 +637,7 @@ def inspect(data_dir: "str", group: "tuple[str, str] | None" = None) -> dict[str
     Return what a data directory contains, under the keys of `aioraft._cli._data_dir.Report`. Private: use `aioraft
     inspect`. `group` is the kind and the name of a group that is shown instead of the cluster's own log, if it is there.
 
-    Changes nothing, takes no lock, and releases the GIL while it reads the whole directory. Raises RaftError if it is
+    Changes nothing, keeps no lock, and releases the GIL while it reads the whole directory. Raises RaftError if it is
     not a data directory or cannot be read; damage is part of the report.
     """
 
