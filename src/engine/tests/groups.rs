@@ -110,7 +110,10 @@ fn g4_a_command_of_a_replica_that_returns_is_sent_again() {
 #[test]
 fn g2_a_member_is_removed_once_it_has_left_all_other_groups() {
     let mut world = World::led_by(1, 3);
-    create(&mut world, "lobby");
+    let create = TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 };
+    world.machine(2).engine.handle_proposal(10, Command::of(CommandKind::Group, &create.encode()), u64::MAX);
+    world.settle();
+    assert_eq!(world.machine(2).answered.len(), 1);
     world.machine(2).engine.handle_change(11, &[Change::Remove(3)], false, u64::MAX);
     world.tick(2);
     let before = world.machine(1).engine.change_before_removal();
