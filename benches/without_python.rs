@@ -94,6 +94,7 @@ fn tuning() -> Tuning {
         tls: None,
         admin_from: AdminFrom::Localhost,
         absence_timeout: Duration::from_secs(300),
+        release_locks_on_exit: true,
     }
 }
 

@@ -65,6 +65,8 @@ pub enum Mutant {
     AdmitOldCopy,
     /// Claims on locks do not expire when the node that made them is silent (rule L1).
     ClaimsNeverLapse,
+    /// After a node's process has exited, the leader also ends the claims of the node's later starts (rule L3).
+    ReleaseForAnyStart,
     /// Each node that requests a lock gets it at once, although another node holds it.
     HoldTogether,
     /// Claims on locks are lost when a snapshot is restored (rule C2).
@@ -196,7 +198,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 87] = [
+    pub const ALL: [Self; 88] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -218,6 +220,7 @@ impl Mutant {
         Self::AdmitWipedDisk,
         Self::AdmitOldCopy,
         Self::ClaimsNeverLapse,
+        Self::ReleaseForAnyStart,
         Self::HoldTogether,
         Self::SnapshotWithoutClaims,
         Self::ApplyBeforeCommit,

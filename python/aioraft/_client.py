@@ -55,7 +55,7 @@ def connect(
       `Counter.on(client, "hits")` also returns an object that is not given here.
     - `session_ttl`: seconds without contact after which the cluster ends the session of this client, 5 or more.
     - `cluster`: the name of the cluster, as on its nodes.
-    - `config`: the deadlines, limits and `tls` of this process. Other fields have no effect on a client.
+    - `config`: the deadlines, limits, `tls` and `release_locks_on_exit`. Other fields have no effect on a client.
     - `timeout`: seconds to connect, for which the cluster needs a leader. After that, `async with` raises
       `ReadTimeoutError`. None waits for ever, so scripts and tools should give a timeout. The client logs what it
       waits for.

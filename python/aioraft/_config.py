@@ -73,6 +73,9 @@ class Config:
     """How long the cluster remembers the `key` of a proposal. It remembers a million keys at most."""
     close_timeout: float = 5.0
     """How long `aclose()` waits for pending calls; half of that is for the transfer of leadership."""
+    release_locks_on_exit: bool = True
+    """If this process is killed, a node on the same Linux machine releases its locks at once, not after their `ttl`.
+    Set it to False if work under a lock can outlive the process, for example in a subprocess."""
     max_entry_bytes: int = 8 * _MIB
     """The longest command; a longer one is refused with `ProposalTooLargeError`."""
     max_pending_proposals: int = 65_536
@@ -148,8 +151,9 @@ class Config:
         _count(self, "max_clients", least=0, most=1_000_000)
         _count(self, "max_clients_per_address", least=0, most=1_000_000)
         _seconds(self, "handshake_timeout", least=0.1, most=600)
-        if not isinstance(self.insecure, bool):
-            raise ConfigError(f"Config.insecure = {shown(self.insecure)}: it must be True or False")
+        for switch in ("release_locks_on_exit", "insecure"):
+            if not isinstance(getattr(self, switch), bool):
+                raise ConfigError(f"Config.{switch} = {shown(getattr(self, switch))}: it must be True or False")
         if self.tls is not None and not isinstance(self.tls, TLS):
             raise ConfigError(f"Config.tls = {shown(self.tls)}: it must be an aioraft.TLS, or None")
         if self.tls is not None and self.insecure:

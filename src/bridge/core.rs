@@ -211,11 +211,15 @@ impl Core {
             Some(path) => Address::Unix(path.into()),
             None => Address::Tcp(address),
         };
+        let tuning = &core.settings.tuning;
         let options = client::ClientOptions {
             addresses: addresses.into_iter().map(address).collect(),
-            dialling: Dialling::to(cluster, core.settings.tuning.tls.clone()),
+            dialling: Dialling {
+                sends_mark: tuning.release_locks_on_exit,
+                ..Dialling::to(cluster, tuning.tls.clone())
+            },
             session_ttl,
-            max_unapplied_bytes: core.settings.tuning.max_unapplied_bytes,
+            max_unapplied_bytes: tuning.max_unapplied_bytes,
             dispatch: tracing::Dispatch::new(Subscriber(Arc::clone(&core.logs.queue))),
             group: None,
         };

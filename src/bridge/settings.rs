@@ -43,6 +43,7 @@ impl Settings {
                 tls: Some(config.getattr("tls")?).filter(|tls| !tls.is_none()).as_ref().map(tls_files).transpose()?,
                 admin_from: admin_from(config)?,
                 absence_timeout: seconds(config, "absence_timeout")?,
+                release_locks_on_exit: config.getattr("release_locks_on_exit")?.extract()?,
             },
             max_pending_proposals: config.getattr("max_pending_proposals")?.extract()?,
             max_pending_bytes: config.getattr("max_pending_bytes")?.extract()?,

@@ -55,6 +55,7 @@ fn options(addresses: Vec<Address>) -> ClientOptions {
             // The loss of a host is to be detected by the end of its connection, not by its silence.
             silence_timeout: 2 * DEADLINE,
             tls: None,
+            sends_mark: true,
         },
         session_ttl: Duration::from_secs(30),
         max_unapplied_bytes: 1 << 20,

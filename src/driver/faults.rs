@@ -201,11 +201,13 @@ fn sender(event: &NetworkEvent) -> Option<NodeId> {
         | NetworkEvent::Routed { .. }
         | NetworkEvent::Down { .. }
         | NetworkEvent::Ended { .. }
+        | NetworkEvent::Exited { .. }
         | NetworkEvent::SnapshotSent { .. }
         | NetworkEvent::Asked { .. }
         | NetworkEvent::ToolLeft { .. }
         | NetworkEvent::Client { .. }
         | NetworkEvent::ClientLeft { .. }
+        | NetworkEvent::ClientExited { .. }
         | NetworkEvent::Refused { .. } => None,
     }
 }

@@ -22,6 +22,7 @@ use crate::storage::snapshot::SnapshotName;
 /// One start of a node, as in the headers of its commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
+    /// The node.
     pub id: NodeId,
     /// The number of the start (rule S2).
     pub boot: u64,

@@ -35,9 +35,9 @@ pub enum SessionAction {
         /// Their sessions.
         clients: Vec<NodeId>,
     },
-    /// Close a session.
+    /// Close a session, and end its claims.
     Close {
-        /// The session.
+        /// The session; or a node whose process has exited, which has only claims.
         client: NodeId,
     },
 }

@@ -24,7 +24,7 @@ use self::elections::Elections;
 use self::rest::Rest;
 use super::admission::{self, Refused};
 use super::application_queue::HandOut;
-use super::applier::Applier;
+use super::applier::{Applier, Origin};
 use super::calls::{Calls, Waiter};
 use super::command::{Command, CommandKind};
 use super::leader_state::LeaderState;
@@ -81,6 +81,8 @@ struct Peers {
     pub forwarded: Vec<Command>,
     /// Members that have left all other groups.
     pub departed: BTreeSet<NodeId>,
+    /// The last start of each peer whose process is known to have exited.
+    pub exited: Vec<Origin>,
 }
 
 /// One node's part in one Raft group.

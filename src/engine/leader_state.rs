@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::applier::Origin;
 use super::changes::Changes;
 use super::commit_broadcast::CommitBroadcast;
 use super::time::Stamper;
@@ -22,6 +23,8 @@ pub struct LeaderState {
     pub broadcast: CommitBroadcast,
     /// The last index of the newest appended batch that contains a command about groups.
     pub last_group_index: u64,
+    /// Starts of peers that have exited, and whose claims this leader has ended.
+    pub released: Vec<Origin>,
 }
 
 /// An entry without content, which only advances replicated time.
@@ -41,6 +44,7 @@ impl LeaderState {
             changes: Changes::new(settings.election_ticks),
             broadcast: CommitBroadcast::new(settings.id),
             last_group_index: 0,
+            released: Vec::new(),
         }
     }
 }

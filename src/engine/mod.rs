@@ -56,6 +56,7 @@ use raft::eraftpb::Message;
 
 pub use self::admission::Refused;
 pub use self::application_queue::{AppliedBatch, HandOut, Marker};
+pub use self::applier::Origin;
 pub use self::calls::Waiter as Reader;
 pub use self::core::{
     lets_rest, preferred_leader, Engine, EngineSettings, EngineStatus, Opening, PeerProgress, Volume,

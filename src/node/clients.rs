@@ -121,6 +121,13 @@ struct ConnectedClient {
     called: Duration,
 }
 
+impl ConnectedClient {
+    /// The session, if there is one that this client may close.
+    fn own_session(&self) -> Option<NodeId> {
+        Some(self.session).filter(|session| *session != 0 && self.owns_session)
+    }
+}
+
 /// A pending call of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ClientCall {
@@ -248,19 +255,24 @@ impl HostedClients {
                     }
                 }
                 ClientRequest::Close => {
-                    let left = self.connected.remove(&connection);
-                    if let Some(left) = left.filter(|client| client.session != 0 && client.owns_session) {
-                        self.propose_session_action(context, &SessionAction::Close { client: left.session });
+                    if let Some(session) = self.connected.remove(&connection).and_then(|client| client.own_session()) {
+                        self.close(context, session);
                     }
                 }
             }
         }
     }
 
-    /// A client has disconnected. Its commands and its session continue, since it may connect again.
-    pub(super) fn left(&mut self, context: &mut ClientContext<'_>, connection: u64) {
-        self.connected.remove(&connection);
+    /// A client has disconnected. Its commands and its session continue, since it may connect again. Returns the
+    /// session, if it is the client's own.
+    pub(super) fn left(&mut self, context: &mut ClientContext<'_>, connection: u64) -> Option<NodeId> {
         self.forget_calls(context, |call| call.connection() == connection);
+        self.connected.remove(&connection)?.own_session()
+    }
+
+    /// Closes a session, which releases its locks.
+    pub(super) fn close(&mut self, context: &mut ClientContext<'_>, session: NodeId) {
+        self.propose_session_action(context, &SessionAction::Close { client: session });
     }
 
     fn forget_calls(&mut self, context: &mut ClientContext<'_>, is_over: impl Fn(&ClientCall) -> bool) {
@@ -544,7 +556,7 @@ impl HostedClients {
     fn close_unused(&mut self, context: &mut ClientContext<'_>, answer: &coordination::ClaimAnswer) {
         let coordination::ClaimAnswer::Session(session @ 1..) = *answer else { return };
         if !self.connected.values().any(|client| client.session == session) {
-            self.propose_session_action(context, &SessionAction::Close { client: session });
+            self.close(context, session);
         }
     }
 

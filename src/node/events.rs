@@ -63,6 +63,16 @@ impl Node {
                     replica.engine.handle_ended(peer);
                 });
             }
+            NetworkEvent::Exited { start } => {
+                let peer = start.id;
+                tracing::debug!(
+                    node = self.id,
+                    peer,
+                    "the process of node {peer} has exited, so its locks are released"
+                );
+                self.replica.engine.handle_exited(start);
+                self.groups.for_each(|replica| replica.engine.handle_exited(start));
+            }
             NetworkEvent::Formation { from, body } => {
                 self.handle_report(from, &body);
                 // A peer whose cluster is not formed yet needs this node's report to continue.
@@ -153,6 +163,7 @@ impl Node {
             NetworkEvent::SnapshotReceived { .. } => {}
             NetworkEvent::Client { connection, requests } => self.take_client(connection, &requests, routes),
             NetworkEvent::ClientLeft { connection } => self.client_left(connection, routes),
+            NetworkEvent::ClientExited { connection } => self.client_exited(connection, routes),
             NetworkEvent::Asked { .. } | NetworkEvent::ToolLeft { .. } => {}
         }
     }

@@ -306,6 +306,7 @@ impl transport::Gate for Gate {
             speaks_every_ms: 0,
             max_entry_bytes: members.max_entry_bytes,
             serves_groups: true,
+            process: None,
             found_batches: record.found_batches.clone(),
         }
     }

@@ -1,7 +1,8 @@
 //! Clients of groups besides the first one. A client names its group when it opens its session there, and waits until
 //! this node's application uses the group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use super::clients::{ClientContext, HostedClients};
 use super::output::ToClient;
@@ -9,6 +10,7 @@ use super::{Node, Output, Routes};
 use crate::engine::group_table::Group;
 use crate::engine::{GroupId, NodeId};
 use crate::transport::client::messages::{ClientRequest, Problem, Requests};
+use crate::transport::common::process::EXIT_WAIT;
 
 /// The reason why the calls of a removed group end.
 pub(super) const REMOVED: &str = "the group was removed, with its state";
@@ -23,6 +25,8 @@ pub(super) struct GroupClients {
     groups: BTreeMap<u64, GroupId>,
     /// The connections that wait for their group.
     entering: BTreeMap<u64, Entering>,
+    /// Clients that have disconnected recently, oldest first.
+    departed: VecDeque<Departed>,
     /// The kinds of groups that this node's application uses, and how many members are to have a replica of each; 0 for
     /// all.
     kinds: BTreeMap<String, u64>,
@@ -34,6 +38,14 @@ struct Entering {
     session: NodeId,
     ttl_ns: u64,
     group: GroupId,
+}
+
+/// A client that has disconnected without closing its session. Its process may be exiting.
+struct Departed {
+    connection: u64,
+    group: GroupId,
+    session: NodeId,
+    at: Duration,
 }
 
 /// What a node does with a client that wants to use a group.
@@ -71,7 +83,19 @@ impl Node {
     pub(super) fn client_left(&mut self, connection: u64, routes: &dyn Routes) {
         self.hosting.group_clients.entering.remove(&connection);
         let group = self.hosting.group_clients.groups.remove(&connection).unwrap_or(self.replica.group);
-        self.with_clients(group, routes, |clients, context| clients.left(context, connection));
+        let session = self.with_clients(group, routes, |clients, context| clients.left(context, connection)).flatten();
+        let (departed, at) = (&mut self.hosting.group_clients.departed, self.now.up);
+        // Twice the wait, because the network's timers can be late.
+        departed.drain(..departed.partition_point(|it| it.at + 2 * EXIT_WAIT < at));
+        departed.extend(session.map(|session| Departed { connection, group, session, at }));
+    }
+
+    /// The process of a disconnected client has exited: closes its session (rule L3).
+    pub(super) fn client_exited(&mut self, connection: u64, routes: &dyn Routes) {
+        let departed = self.hosting.group_clients.departed.iter().rfind(|it| it.connection == connection);
+        if let Some(&Departed { group, session, .. }) = departed {
+            self.with_clients(group, routes, |clients, context| clients.close(context, session));
+        }
     }
 
     /// Opens the sessions of waiting clients whose groups are ready, and redirects those that this node cannot serve.

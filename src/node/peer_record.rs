@@ -195,6 +195,7 @@ mod tests {
             speaks_every_ms: 0,
             max_entry_bytes: 0,
             serves_groups: false,
+            process: None,
         }
     }
 

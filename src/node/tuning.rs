@@ -61,6 +61,8 @@ pub struct Tuning {
     /// After a member has been unreachable for this long, its replicas move to other members. This concerns only groups
     /// that are not on all members.
     pub absence_timeout: Duration,
+    /// Whether nodes on this machine may release the locks of this process when it has exited (rule L3).
+    pub release_locks_on_exit: bool,
 }
 
 /// From where operators' tools may connect.
@@ -95,6 +97,7 @@ impl Tuning {
             client_frame_bytes_max,
             client_backlog_bytes_max: 2 * frame_of(largest),
             handshake_timeout: self.handshake_timeout,
+            sends_mark: self.release_locks_on_exit,
             now: clock::now,
             speaks_every: (self.election_timeout / 2).clamp(SPEAKS_EVERY_MIN, SPEAKS_EVERY_MAX),
             client_connections_max: self.max_clients,

@@ -16,7 +16,7 @@ use crate::driver::options::Joins;
 use crate::driver::persister::{gather, Persisted};
 use crate::driver::start::{resume, Resumed};
 use crate::driver::{Listen, NodeOptions};
-use crate::engine::{BOOTSTRAP, FIRST_GROUP};
+use crate::engine::{Origin, BOOTSTRAP, FIRST_GROUP};
 use crate::node::gate::Gate;
 use crate::node::identity::{self, StartNonces};
 use crate::node::AdminFrom;
@@ -24,6 +24,8 @@ use crate::node::{Node, NodeSettings, Replica};
 use crate::port::results::Results;
 use crate::port::Ended;
 use crate::storage::StorageError;
+use crate::transport::common::process::EXIT_WAIT;
+use crate::transport::{Gate as _, Hello, NetworkEvent};
 
 impl World {
     /// Starts a process, unless one runs already or the start was postponed.
@@ -262,10 +264,25 @@ impl World {
     /// A process has ended. It starts again after a while.
     fn leave(&mut self, machine: MachineId, process: Box<Process>, silently: bool, why: &Stopped) {
         self.drop_connections(&process, silently);
+        if self.plan.sees_exits && !silently {
+            self.report_exit(&process);
+        }
         let down = process.fate.down;
         drop(process);
         self.ended(machine, why);
         self.start_again(machine, down);
+    }
+
+    /// The other nodes learn that a process has exited (rule L3): some at once, and some after its node's next start.
+    fn report_exit(&mut self, process: &Process) {
+        let Hello { boot, nonce, .. } = process.network.gate.hello(0);
+        let start = Origin { id: process.id, boot, nonce };
+        let others = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        for place in others.filter(|other| other.id != start.id).map(|other| other.place).collect::<Vec<_>>() {
+            let most = if self.rng.bool() { 5 * MS } else { EXIT_WAIT.as_nanos() as Time };
+            let at = self.now + self.rng.u64(0..most);
+            self.schedule(at, Happening::Arrival(place, Box::new(NetworkEvent::Exited { start })));
+        }
     }
 
     /// Carries out the last outputs of a node, and lets its application handle them. A scheduled crash no longer

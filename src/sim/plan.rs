@@ -265,6 +265,8 @@ pub struct Plan {
     pub entry_limits: BTreeMap<MachineId, u64>,
     /// Whether nodes detect that a peer's process has ended, and not only its connections.
     pub notices_ends: bool,
+    /// Whether nodes learn for certain that a peer's process has exited, as if all ran on one machine.
+    pub sees_exits: bool,
     /// Whether all faults that hit the leader end long before an election timeout: it must continue to lead.
     pub keeps_leader: bool,
     /// Pairs of machines of which the first can never open a connection to the second. The second can dial the first,
@@ -282,7 +284,7 @@ pub struct Plan {
 
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus still stands for the plan with which it failed.
-pub const EDITION: u32 = 26;
+pub const EDITION: u32 = 27;
 
 impl Plan {
     /// The plan of `seed`.
@@ -428,6 +430,7 @@ impl Plan {
             plan.draw_one_way_dialling(&mut rng);
         }
         plan.notices_ends = edition >= 20;
+        plan.sees_exits = rare(27, 0x27, 2).is_some();
         let is_simple = plan.gaps.is_empty() && plan.cannot_dial.is_empty();
         if let Some(mut rng) = rare(20, 0x20, 6).filter(|_| is_simple && plan.spares == 0) {
             plan.draw_hiccups(&mut rng);
@@ -905,6 +908,7 @@ impl Plan {
             names: false,
             hasty_reads: false,
             notices_ends: false,
+            sees_exits: false,
             keeps_leader: false,
             faults: faults(&mut rng, nodes),
         }
@@ -941,6 +945,7 @@ fn tuning(rng: &mut Rng) -> Tuning {
         tls: None,
         admin_from: AdminFrom::Localhost,
         absence_timeout: Duration::from_secs(4),
+        release_locks_on_exit: true,
     }
 }
 
@@ -1112,6 +1117,7 @@ mod tests {
         assert_eq!(drawn(24), drawn(22));
         assert_eq!(drawn(25), 0x919099561cd2a4aa);
         assert_eq!(drawn(26), drawn(25));
-        assert_eq!(EDITION, 26, "a new edition wants a line of its own here");
+        assert_eq!(drawn(27), drawn(25));
+        assert_eq!(EDITION, 27, "a new edition wants a line of its own here");
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use super::handshake::{Hello, RefusalCode};
 use super::wire::Rejected;
 use crate::engine::command::Command;
-use crate::engine::{GroupId, NodeId};
+use crate::engine::{GroupId, NodeId, Origin};
 use crate::storage::snapshot::SnapshotFile;
 use crate::transport::admin::messages::AdminRequest;
 use crate::transport::client::messages::Requests;
@@ -51,6 +51,12 @@ pub enum NetworkEvent {
     Ended {
         /// The peer.
         peer: NodeId,
+    },
+    /// This machine's kernel reports that the process of a start of a peer has exited (rule L3). Unlike
+    /// [`Self::Ended`], this is certain. It can come after [`Self::Up`] for a later start of the peer.
+    Exited {
+        /// That start.
+        start: Origin,
     },
     /// Raft messages. `from` of each is the sender; `to` is not checked.
     Raft {
@@ -151,6 +157,12 @@ pub enum NetworkEvent {
         /// The connection's number.
         connection: u64,
     },
+    /// This machine's kernel reports that the process of a client has exited (rule L3). Reported at most
+    /// [`EXIT_WAIT`](super::common::process::EXIT_WAIT) after [`Self::ClientLeft`].
+    ClientExited {
+        /// The number of the client's connection.
+        connection: u64,
+    },
     /// A connection was refused. Like the log line, this is reported at most once in ten seconds for the same reason.
     Refused {
         /// The other node. If that node dialled, this is only the id that it claims.
@@ -177,6 +189,7 @@ impl NetworkEvent {
                 | Self::Durable { .. }
                 | Self::Client { .. }
                 | Self::ClientLeft { .. }
+                | Self::ClientExited { .. }
         )
     }
 }

@@ -12,7 +12,7 @@
 //! | [`wire`] | the frame format, and the buffers of a connection |
 //! | [`handshake`] | what both sides check before anything else: [`Hello`], [`Refusal`], and the driver's [`Gate`] |
 //! | [`tls`] | certificate files, the names and roles in certificates, and encrypted streams |
-//! | [`common`] | socket options, name lookup, tasks, and a limit on repeated log lines |
+//! | [`common`] | socket options, name lookup, exits of processes, tasks, and a limit on repeated log lines |
 //!
 //! | file | what it is |
 //! |---|---|

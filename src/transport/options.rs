@@ -76,6 +76,8 @@ pub struct NetworkOptions {
     pub now: fn() -> Now,
     /// This node's certificates. Without them nothing is encrypted, and every connection is trusted.
     pub tls: Option<Rc<Tls>>,
+    /// Whether peers on this machine may release this node's locks when its process has exited (rule L3).
+    pub sends_mark: bool,
     /// Resolves names.
     pub resolver: Rc<dyn Resolve>,
 }
@@ -113,6 +115,7 @@ impl Default for NetworkOptions {
             client_silence_timeout: Duration::from_secs(15),
             now: Now::default,
             tls: None,
+            sends_mark: false,
             resolver: Rc::new(SystemResolver),
         }
     }

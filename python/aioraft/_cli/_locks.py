@@ -102,7 +102,7 @@ def _default_note(program: str) -> str:
 
 def _run_holding(kind: str, arguments: argparse.Namespace) -> int:
     need("msgspec")
-    config = Config(tls=tls_of(arguments))
+    config = Config(tls=tls_of(arguments), release_locks_on_exit=False)  # the command can outlive this process
     under = Under(arguments.argv, arguments.ttl * _GRACE_OF_TTL)  # it forks: there must be no other threads yet
     try:
         return asyncio.run(_hold(kind, arguments, config, under))

@@ -78,6 +78,7 @@ impl Gate for OpenGate {
             speaks_every_ms: 0,
             max_entry_bytes: 0,
             serves_groups: false,
+            process: None,
             found_batches: Vec::new(),
         }
     }

@@ -37,6 +37,7 @@ async fn handshake(stream: &mut TcpStream) -> std::io::Result<()> {
         speaks_every_ms: 0,
         max_entry_bytes: 0,
         serves_groups: false,
+        process: None,
         found_batches: Vec::new(),
     };
     let mut front = [0; HEADER_LEN];

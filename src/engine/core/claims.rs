@@ -1,9 +1,10 @@
-//! Locks, timers, clients' sessions and groups (rules L1, L2), and the entries that advance replicated time in an idle
+//! Locks, timers, clients' sessions and groups (rules L1 to L3), and the entries that advance replicated time in an idle
 //! cluster.
 
 use super::Engine;
+use crate::engine::applier::Origin;
 use crate::engine::calls::Waiter;
-use crate::engine::clients::ClientSessions;
+use crate::engine::clients::{ClientSessions, SessionAction};
 use crate::engine::command::{Command, CommandKind, Header};
 use crate::engine::coordination::{ClaimAnswer, ClaimId, Coordination, CoordinationEvent};
 use crate::engine::group_table::GroupTable;
@@ -19,6 +20,9 @@ use crate::mutants::{self, Mutant};
 /// The least time between a time entry and the next one for the application's alarm. A time entry has no content, and
 /// only advances replicated time.
 const OVERDUE_PAUSE_NS: u64 = 1_000_000;
+
+/// The number of the command that a leader appends in the name of an exited start. No start counts that far.
+const LAST_NUMBER: u64 = 1 << 62;
 
 impl Engine {
     /// Adds a call of the application that waits until its `claim` is granted or ends; `until` selects which.
@@ -153,6 +157,35 @@ impl Engine {
     /// Whether an earlier start of this node still has claims. The current start's first command about locks ends them.
     pub fn has_claims_of_earlier_start(&self) -> bool {
         self.coordination().boot_of(self.id).is_some_and(|boot| boot < self.settings.boot)
+    }
+
+    /// The process of this start of a peer has exited. Whenever this node leads, it ends that start's claims (rule L3).
+    pub fn handle_exited(&mut self, start: Origin) {
+        self.peers.exited.retain(|other| other.id != start.id);
+        self.peers.exited.push(start);
+    }
+
+    /// Ends the claims of starts that have exited, with a last command in their name. Replicas skip it if a later start
+    /// of that node has a command in the log (rule S1), so it cannot end the claims of a running process. Older builds
+    /// apply it in the same way.
+    pub(super) fn release_exited(&mut self, leading: &mut LeaderState, now: Now) {
+        for mut start in self.peers.exited.clone() {
+            if mutants::on(Mutant::ReleaseForAnyStart) {
+                (start.boot, start.nonce) = self.applier.state.sessions.start_of(start.id).unwrap_or_default();
+            }
+            if self.coordination().boot_of(start.id) != Some(start.boot) || leading.released.contains(&start) {
+                continue;
+            }
+            let mut command = Command::of(CommandKind::Client, &SessionAction::Close { client: start.id }.encode());
+            command.set_origin(start.id, start.boot, LAST_NUMBER);
+            command.set_nonce(start.nonce);
+            // Commands of that start that are still on their way are skipped from here on.
+            command.set_floor(LAST_NUMBER);
+            if self.append(leading, vec![command], now) {
+                leading.released.retain(|other| other.id != start.id);
+                leading.released.push(start);
+            }
+        }
     }
 
     /// Ends everything that expires at the entry at `index`.

@@ -97,6 +97,7 @@ impl Engine {
         self.append_forwarded(leading, now);
         self.append_own(leading, now);
         self.report_room(leading);
+        self.release_exited(leading, now);
         self.append_time_entry(leading, now);
         self.append_changes(leading, now);
         Ok(())

@@ -5,6 +5,7 @@ use super::*;
 use crate::engine::command::CommandKind;
 use crate::engine::coordination::{ClaimAnswer, CoordinationAction};
 use crate::engine::snapshot::Meta;
+use crate::engine::Origin;
 
 const TTL_NS: u64 = 1_000_000_000;
 /// A tick of [`World::tick`] is 25 ms.
@@ -289,4 +290,53 @@ fn a_waiter_for_a_lock_does_not_keep_a_node_from_closing() {
     assert!(!world.machine(3).engine.has_pending_calls());
     let failed = world.machine(3).engine.close();
     assert!(matches!(failed[..], [Effect::Ended(31, CallEnd::Failed(Failure::Closed))]), "{failed:?}");
+}
+
+/// The start of node `id` that has claims.
+fn start_of(world: &mut World, id: NodeId) -> Origin {
+    let boot = world.machine(id).engine.coordination().boot_of(id).unwrap();
+    Origin { id, boot, nonce: settings(id, boot, &[]).nonce }
+}
+
+#[test]
+fn l3_the_next_leader_ends_the_claims_of_an_exited_leader_with_one_entry() {
+    let mut world = World::led_by(1, 3);
+    world.acquire(1, 10);
+    world.acquire(3, 30);
+    assert_eq!(world.answers(3), [(30, ClaimAnswer::Waits)]);
+    world.machine(3).engine.handle_claim_watch(31, 30, Until::Holds);
+    let start = start_of(&mut world, 1);
+    world.isolate(1);
+    world.machine(2).engine.handle_exited(start);
+    world.settle();
+    assert_eq!(world.answers(3), [], "a follower appends nothing");
+    let before = world.machine(2).engine.applied();
+    for id in [2, 3] {
+        world.machine(id).engine.handle_ended(1);
+    }
+    world.elect(2);
+    token(&world.answers(3));
+    assert_eq!(world.machine(2).engine.applied(), before + 2, "the term's first entry, and the release");
+}
+
+#[test]
+fn l3_the_exit_of_a_start_does_not_end_the_claims_of_a_later_one() {
+    let mut world = World::led_by(1, 3);
+    world.acquire(2, 20);
+    let start = start_of(&mut world, 2);
+    world.restart(2);
+    world.tick(8);
+    // The leader appends the later start's claim, and then the release, before it has applied either.
+    let action =
+        CoordinationAction::Acquire { claim: 21, name: "lock".into(), permits: 1, ttl_ns: TTL_NS, note: String::new() };
+    let mut command = Command::of(CommandKind::Coordination, &action.encode());
+    command.set_origin(2, start.boot + 1, 1);
+    command.set_nonce(settings(2, start.boot + 1, &[]).nonce);
+    let before = world.machine(1).engine.applied();
+    assert!(world.machine(1).engine.handle_forwarded(2, command));
+    world.machine(1).engine.handle_exited(start);
+    world.settle();
+    let leader = &world.machine(1).engine;
+    assert_eq!(leader.applied(), before + 2);
+    assert!(matches!(leader.coordination().answer_now(2, 21), ClaimAnswer::Holds(_)));
 }

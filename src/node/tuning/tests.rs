@@ -27,6 +27,7 @@ pub(crate) fn short() -> Tuning {
         tls: None,
         admin_from: AdminFrom::Localhost,
         absence_timeout: Duration::from_secs(300),
+        release_locks_on_exit: true,
     }
 }
 

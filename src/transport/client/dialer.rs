@@ -53,6 +53,8 @@ pub struct Dialling {
     pub silence_timeout: Duration,
     /// The certificate files for TCP connections. They are read again for each connection.
     pub tls: Option<Files>,
+    /// Whether a node on this machine may close the client's session when its process has exited (rule L3).
+    pub sends_mark: bool,
 }
 
 /// A connection to a node.
@@ -105,6 +107,7 @@ impl Dialling {
         Self {
             cluster,
             tls,
+            sends_mark: false,
             connect_timeout: Duration::from_secs(2),
             handshake_timeout: Duration::from_secs(2),
             silence_timeout: Duration::from_secs(5),
@@ -171,7 +174,7 @@ impl Dialling {
         mut stream: impl ClientStream + 'static,
         endpoint: SocketAddr,
     ) -> Result<Reached, Unreached> {
-        let handshake = handshake_with_host(&mut stream, &self.cluster);
+        let handshake = handshake_with_host(&mut stream, &self.cluster, self.sends_mark);
         let (hello, version) = within("the handshake", self.handshake_timeout, handshake).await?;
         let (host, serves_groups) = (hello.from, hello.serves_groups);
         Ok(Reached { host, endpoint, serves_groups, duplex: Duplex::new(stream, version, FrameKind::ClientRequest) })

@@ -4,11 +4,13 @@
 use std::io;
 
 use crate::transport::client::duplex::ClientStream;
-use crate::transport::handshake::io::check_tool;
+use crate::transport::common::process::OwnMark;
+use crate::transport::handshake::io::{check_tool, Handshake};
 use crate::transport::handshake::{
     decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer, encode_refusal, Gate, HandshakeOffer,
     Hello, Refusal, Role,
 };
+use crate::transport::tls::certificate::Rights;
 use crate::transport::tls::stream::send;
 use crate::transport::wire::frames::{read_handshake, FrameError};
 use crate::transport::wire::{FrameKind, WireError};
@@ -46,9 +48,11 @@ impl From<FrameError> for ClientHandshakeError {
 pub async fn handshake_with_host(
     stream: &mut impl ClientStream,
     cluster: &str,
+    sends_mark: bool,
 ) -> Result<(Hello, u8), ClientHandshakeError> {
-    send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(Hello::of_no_node(cluster, Role::Client)))?)
-        .await?;
+    let own = sends_mark.then(OwnMark::new).flatten();
+    let ours = Hello { process: own.as_ref().map(|own| own.mark), ..Hello::of_no_node(cluster, Role::Client) };
+    send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(ours))?).await?;
     let (kind, body) = read_handshake(stream).await?;
     let offer = decode_answer(kind, &body)?.map_err(ClientHandshakeError::ByThem)?;
     let version = offer.common_version().map_err(ClientHandshakeError::ByUs)?;
@@ -60,14 +64,14 @@ pub async fn handshake_with_host(
     Ok((offer.hello, version))
 }
 
-/// The node's side, for a client on its Unix socket. Returns the protocol version of the connection.
+/// The node's side, for a client on its Unix socket.
 ///
 /// # Errors
 /// The handshake failed. If the node has refused the client's Hello, the client was sent the reason.
 pub(in crate::transport) async fn handshake_with_local_client(
     stream: &mut impl ClientStream,
     gate: &dyn Gate,
-) -> Result<u8, ClientHandshakeError> {
+) -> Result<Handshake, ClientHandshakeError> {
     let (kind, body) = read_handshake(stream).await?;
     if kind != FrameKind::Hello {
         return Err(WireError::Unexpected(kind).into());
@@ -89,9 +93,10 @@ pub(in crate::transport) async fn handshake_with_local_client(
             return Err(ClientHandshakeError::ByUs(refusal));
         }
     };
+    let handshake = Handshake::new(offer.hello, version, Rights::CLIENT);
     send(stream, &encode_offer(FrameKind::Welcome, &HandshakeOffer::new(ours))?).await?;
     match read_handshake(stream).await? {
-        (FrameKind::Confirm, _) => Ok(version),
+        (FrameKind::Confirm, _) => Ok(handshake),
         (FrameKind::Refuse, body) => Err(ClientHandshakeError::ByThem(decode_refusal(&body)?)),
         (other, _) => Err(WireError::Unexpected(other).into()),
     }

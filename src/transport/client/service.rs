@@ -16,12 +16,13 @@ use crate::transport::client::duplex::{ClientStream, Duplex, FRAME_BYTES_SOFT_MA
 use crate::transport::client::messages::{
     read_requests, ClientRequest, Problem, Reply, Requests, ANSWERS_BYTES_MAX, REQUEST_WEIGHT,
 };
+use crate::transport::common::process::LocalProcess;
 use crate::transport::common::sockets::configure;
 use crate::transport::handshake::io::Handshake;
 use crate::transport::handshake::{Refusal, RefusalCode};
 use crate::transport::peer::peers::Peers;
-use crate::transport::tls::certificate::Rights;
 use crate::transport::wire::{FrameKind, WireError};
+use crate::transport::NetworkEvent;
 
 /// The clients that are connected.
 #[derive(Default)]
@@ -46,6 +47,8 @@ struct ServedClient {
     address: String,
     /// Whether the client's certificate allows it to change anything.
     may_write: bool,
+    /// The client's process, if it runs on this machine.
+    process: Option<LocalProcess>,
     duplex: RefCell<Duplex>,
     /// Notified when the stream has not taken all answers of a round.
     has_backlog: Notify,
@@ -95,15 +98,14 @@ pub(in crate::transport) fn admit(
     // A socket that cannot be configured is closed already.
     if configure(stream.socket(), peers.options.silence_timeout).is_ok() {
         let source = from.ip().to_canonical();
-        serve(peers, handshake.version, handshake.rights, stream, Some(source), from.to_string());
+        serve(peers, &handshake, stream, Some(source), from.to_string());
     }
 }
 
 /// Serves a client after its handshake. `source` and `address` are those of [`ServedClient`].
 pub(in crate::transport) fn serve(
     peers: &Rc<Peers>,
-    version: u8,
-    rights: Rights,
+    handshake: &Handshake,
     stream: impl ClientStream + 'static,
     source: Option<IpAddr>,
     address: String,
@@ -117,8 +119,9 @@ pub(in crate::transport) fn serve(
         number,
         source,
         address,
-        may_write: rights.write,
-        duplex: RefCell::new(Duplex::new(stream, version, FrameKind::ClientAnswer)),
+        may_write: handshake.rights.write,
+        process: handshake.process,
+        duplex: RefCell::new(Duplex::new(stream, handshake.version, FrameKind::ClientAnswer)),
         has_backlog: Notify::new(),
         proposals: Cell::new(0),
         calls: RefCell::default(),
@@ -319,7 +322,10 @@ impl ServedClient {
         let was_served = !matches!(end, ClientEnd::Parting) && peers.services.clients.remove(self.number);
         if was_served {
             tracing::debug!(node = peers.me, client = self.number, %reason, "a client has disconnected");
-            peers.events.push(crate::transport::NetworkEvent::ClientLeft { connection: self.number }, 0);
+            peers.events.push(NetworkEvent::ClientLeft { connection: self.number }, 0);
+            if let Some(process) = self.process {
+                peers.report_exit(process, NetworkEvent::ClientExited { connection: self.number });
+            }
         }
         if let ClientEnd::Refused(refusal) = &end {
             if was_served {
@@ -433,7 +439,7 @@ impl ServedClient {
         }
         if !requests.is_empty() {
             let bytes = requests.len();
-            peers.events.push(crate::transport::NetworkEvent::Client { connection: self.number, requests }, bytes);
+            peers.events.push(NetworkEvent::Client { connection: self.number, requests }, bytes);
         }
         Ok(())
     }

@@ -18,7 +18,6 @@ use crate::measures::Limit;
 use crate::transport::client::handshake::handshake_with_local_client;
 use crate::transport::client::service;
 use crate::transport::peer::peers::Peers;
-use crate::transport::tls::certificate::Rights;
 
 /// The length of the system's queue of connections that are not accepted yet.
 const BACKLOG: i32 = 1024;
@@ -197,11 +196,11 @@ pub(in crate::transport) async fn run(peers: Rc<Peers>, socket: ClientSocket) {
 
 async fn handshake(peers: Rc<Peers>, mut stream: tokio::net::UnixStream) {
     match timeout(peers.options.handshake_timeout, handshake_with_local_client(&mut stream, &*peers.gate)).await {
-        Ok(Ok(version)) => {
+        Ok(Ok(handshake)) => {
             // For a process in another PID namespace, the system reports the id 0.
             let process = stream.peer_cred().ok().and_then(|credentials| credentials.pid()).filter(|id| *id > 0);
             let address = process.map_or("this machine".into(), |id| format!("process {id}"));
-            service::serve(&peers, version, Rights::CLIENT, stream, None, address);
+            service::serve(&peers, &handshake, stream, None, address);
         }
         Ok(Err(error)) => {
             if peers.may_log_unauthenticated(("local", std::mem::discriminant(&error))) {

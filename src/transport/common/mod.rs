@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `sockets` | connecting, and the socket options that detect a lost peer, on Linux and on macOS |
 //! | [`resolve`] | name lookup |
+//! | [`process`] | proves that a process on this machine has exited |
 //! | `tasks` | starts and ends the network's tasks |
 //! | [`log_limiter`] | limits how often the same message is logged |
 
 pub mod log_limiter;
+pub mod process;
 pub mod resolve;
 pub(crate) mod sockets;
 pub(super) mod tasks;

@@ -12,6 +12,7 @@ use super::{
     Gate, HandshakeOffer, Hello, Refusal, RefusalCode, Role,
 };
 use crate::engine::NodeId;
+use crate::transport::common::process::{LocalProcess, OwnMark, ProcessMark};
 use crate::transport::peer::peers::Peers;
 use crate::transport::tls::certificate::{check_name, Rights};
 use crate::transport::tls::secure::{self, TlsHandshakeError};
@@ -31,6 +32,15 @@ pub(in crate::transport) struct Handshake {
     pub version: u8,
     /// The rights that the other side's certificate gives.
     pub rights: Rights,
+    /// The other side's process, if it runs on this machine.
+    pub process: Option<LocalProcess>,
+}
+
+impl Handshake {
+    /// Call this before answering `hello`: the other side drops its mark when it has the answer.
+    pub fn new(hello: Hello, version: u8, rights: Rights) -> Self {
+        Self { process: hello.process.and_then(ProcessMark::find), hello, version, rights }
+    }
 }
 
 /// Why a handshake failed.
@@ -104,14 +114,22 @@ async fn dial_over(
     let rights = secure::rights(peers, stream).map_err(refused)?;
     // A certificate that is only for clients or tools must not answer as a node.
     rights.check(Role::Peer, &format!("the certificate of node {peer}")).map_err(refused)?;
-    let ours = Hello { role, speaks_every_ms: peers.options.speaks_every_ms(), ..peers.gate.hello(peer) };
+    let own = own_mark(peers, role);
+    let (speaks_every_ms, process) = (peers.options.speaks_every_ms(), own.as_ref().map(|own| own.mark));
+    let ours = Hello { role, speaks_every_ms, process, ..peers.gate.hello(peer) };
     send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(ours.clone()))?).await?;
     let (kind, body) = read_handshake(stream).await?;
     let offer = decode_answer(kind, &body)?.map_err(|refusal| HandshakeError::ByThem { peer, refusal })?;
     check_dialled(peer, &offer.hello).map_err(refused)?;
     let version = check_node(&ours, &offer, &*peers.gate).await.map_err(refused)?;
+    let handshake = Handshake::new(offer.hello, version, rights);
     send(stream, &encode_confirm()).await?;
-    Ok(Handshake { hello: offer.hello, version, rights })
+    Ok(handshake)
+}
+
+/// This node's mark for one handshake. Only peers need it.
+fn own_mark(peers: &Peers, role: Role) -> Option<OwnMark> {
+    (peers.options.sends_mark && role == Role::Peer).then(OwnMark::new).flatten()
 }
 
 /// The acceptor's side of the handshake.
@@ -172,7 +190,9 @@ async fn answer_over(stream: &mut MaybeTlsStream, front: &[u8], peers: &Peers) -
             return Err(refused(refusal));
         }
     };
-    send(stream, &encode_offer(FrameKind::Welcome, &HandshakeOffer::new(ours()))?).await?;
+    let (handshake, own) = (Handshake::new(offer.hello, version, rights), own_mark(peers, role));
+    let welcome = Hello { process: own.as_ref().map(|own| own.mark), ..ours() };
+    send(stream, &encode_offer(FrameKind::Welcome, &HandshakeOffer::new(welcome))?).await?;
     match read_handshake(stream).await? {
         (FrameKind::Confirm, _) => {}
         (FrameKind::Refuse, body) if role.is_tool() => return Err(refused(decode_refusal(&body)?)),
@@ -183,14 +203,14 @@ async fn answer_over(stream: &mut MaybeTlsStream, front: &[u8], peers: &Peers) -
     }
     // Checked again, because the peer may have been removed during the handshake.
     let admitted = match role.is_tool() {
-        true => gate.admit_admin(&offer.hello, is_local),
-        false => gate.admit(&offer.hello),
+        true => gate.admit_admin(&handshake.hello, is_local),
+        false => gate.admit(&handshake.hello),
     };
     if let Err(refusal) = admitted {
         send_refusal(stream, &refusal).await;
         return Err(refused(refusal));
     }
-    Ok(Handshake { hello: offer.hello, version, rights })
+    Ok(handshake)
 }
 
 /// Checks whether the dialer's certificate allows what the dialer claims to be. It must allow the dialer's role. A

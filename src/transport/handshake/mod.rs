@@ -12,6 +12,7 @@ pub(super) mod refusals;
 use std::future::Future;
 use std::pin::Pin;
 
+use super::common::process::ProcessMark;
 use super::wire::{
     cut, frame, printable, put_each, put_string, put_words, Fields, FrameKind, WireError, HANDSHAKE_BYTES_MAX,
     HANDSHAKE_FORMAT, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
@@ -93,6 +94,8 @@ pub struct Hello {
     /// The number of the last write batch in the sender's log at this start, and at earlier starts, the latest first
     /// (rule S2). Empty in older builds.
     pub found_batches: Vec<u64>,
+    /// Where to find the sender's process, if its locks may be released when that exits (rule L3).
+    pub process: Option<ProcessMark>,
 }
 
 impl Hello {
@@ -292,6 +295,12 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
         buffer.extend_from_slice(&hello.max_entry_bytes.to_le_bytes());
         buffer.push(u8::from(hello.serves_groups));
         put_words(buffer, &hello.found_batches);
+        buffer.push(u8::from(hello.process.is_some()));
+        if let Some(ProcessMark { id, descriptor, nonce }) = hello.process {
+            buffer.extend_from_slice(&id.to_le_bytes());
+            buffer.extend_from_slice(&descriptor.to_le_bytes());
+            buffer.extend_from_slice(&nonce.to_le_bytes());
+        }
     })
 }
 
@@ -330,6 +339,10 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
             max_entry_bytes: if fields.rest.is_empty() { 0 } else { fields.u64()? },
             serves_groups: !fields.rest.is_empty() && fields.u8()? != 0,
             found_batches: if fields.rest.is_empty() { Vec::new() } else { fields.words()? },
+            process: match !fields.rest.is_empty() && fields.u8()? != 0 {
+                true => Some(ProcessMark { id: fields.u32()?, descriptor: fields.u32()?, nonce: fields.u128()? }),
+                false => None,
+            },
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
     };
@@ -467,6 +480,7 @@ mod tests {
                 max_entry_bytes,
                 serves_groups: speaks_every_ms % 2 == 1,
                 found_batches: vec![term, vote],
+                process: Some(ProcessMark { id: speaks_every_ms, descriptor: 3, nonce: lineage }),
             },
         )
     }
@@ -481,7 +495,7 @@ mod tests {
             let mut body = frame[HEADER_LEN..].to_vec();
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             // A newer build adds fields at the end, and older ones lack the last.
-            let mut older = body[..body.len() - 13 - 20].to_vec();
+            let mut older = body[..body.len() - 13 - 20 - 25].to_vec();
             body.extend(more);
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             let hello = Hello {
@@ -489,6 +503,7 @@ mod tests {
                 max_entry_bytes: 0,
                 serves_groups: false,
                 found_batches: Vec::new(),
+                process: None,
                 ..offer.hello.clone()
             };
             prop_assert_eq!(decode_offer(FrameKind::Hello, &older), Ok(HandshakeOffer { hello: hello.clone(), ..offer }));

@@ -16,11 +16,12 @@ use super::batch::FrameBatch;
 use super::connection::{Connection, ConnectionEnd};
 use super::ended::PeerStart;
 use super::traffic::{PeerTraffic, Traffic};
-use crate::engine::{GroupId, NodeId};
+use crate::engine::{GroupId, NodeId, Origin};
 use crate::measures::{Limit, Limits};
 use crate::storage::snapshot::SnapshotStore;
 use crate::transport::admin::service::Tools;
 use crate::transport::client::service::ServedClients;
+use crate::transport::common::process::LocalProcess;
 use crate::transport::common::sockets::configure;
 use crate::transport::common::tasks::Tasks;
 use crate::transport::events::{Events, NetworkEvent};
@@ -82,6 +83,8 @@ struct Peer {
     inbound: Vec<Rc<Connection>>,
     /// The last start of the peer that was connected.
     start: Option<PeerStart>,
+    /// That start with its process, if it runs on this machine and is still connected.
+    local: Option<(Origin, LocalProcess)>,
     /// The number of the [`Self::route`] that was last reported to the driver.
     reported: Option<u64>,
     /// How often the peer became connected.
@@ -100,6 +103,7 @@ impl Peer {
             dialled: None,
             inbound: Vec::new(),
             start: None,
+            local: None,
             reported: None,
             connects: 0,
             traffic: Rc::default(),
@@ -164,8 +168,9 @@ impl Peers {
 
     /// Adds a connection whose handshake is complete. Returns `false` if it is closed, or the peer has restarted since.
     pub fn admit(self: &Rc<Self>, handshake: Handshake, stream: MaybeTlsStream, dialled: bool) -> bool {
-        let Handshake { hello, version, .. } = handshake;
+        let Handshake { hello, version, process, .. } = handshake;
         let (id, boot) = (hello.from, hello.boot);
+        let local = process.map(|it| (Origin { id, boot, nonce: hello.nonce }, it));
         if self.tasks.are_stopped() || configure(stream.socket(), self.options.silence_timeout).is_err() {
             // A socket that cannot be configured is closed already.
             return false;
@@ -214,6 +219,7 @@ impl Peers {
             let mut peers = self.peers.borrow_mut();
             let peer = peers.entry(id).or_insert_with(|| Peer::new(self.options.frame_bytes_max));
             let has_ended = PeerStart::observe(&mut peer.start, boot, endpoint);
+            peer.local = local;
             if dialled {
                 peer.dialled = Some(connection);
                 peer.trouble = None;
@@ -308,6 +314,9 @@ impl Peers {
                 peer.batch.clear();
                 let ConnectionEnd { reason, clean } = end.clone();
                 has_ended = clean && peer.start.take().is_some();
+                if let Some((start, process)) = peer.local.take() {
+                    self.report_exit(process, NetworkEvent::Exited { start });
+                }
                 Some(NetworkEvent::Down { peer: id, reason, clean })
             }
         };
@@ -322,6 +331,16 @@ impl Peers {
         if has_ended {
             self.events.push(NetworkEvent::Ended { peer: id }, 0);
         }
+    }
+
+    /// Reports `event` if the process, whose connection has ended, exits soon.
+    pub fn report_exit(&self, process: LocalProcess, event: NetworkEvent) {
+        let events = self.events.clone();
+        self.tasks.spawn(async move {
+            if process.exits().await {
+                events.push(event, 0);
+            }
+        });
     }
 
     /// Adds something to the batch for `id`. Returns `false` if `id` is not connected or no frame can hold it.

@@ -178,6 +178,17 @@ async def test_the_command_ends_when_what_holds_the_lock_is_killed(
             assert await process.wait() == 0  # and so does the guard
 
 
+async def test_the_lock_of_a_killed_holder_lasts_for_its_ttl(raft_cluster: RaftCluster) -> None:
+    """The command needs that time to end."""
+    async with raft_cluster(1, Adder) as cluster:
+        (node,) = cluster.nodes
+        async with running(*under(node, "sh", "-c", "echo; exec sleep 1000", options=("--ttl", "60"))) as process:
+            assert process.stdout is not None
+            await process.stdout.readline()
+            process.kill()
+        assert (await run(*under(node, "true", options=("--timeout", "0.2"))))[0] == Status.LATE
+
+
 COUNTS_SIGNALS = """
 import signal
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])

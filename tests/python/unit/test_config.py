@@ -15,7 +15,7 @@ from documents import blocks
 SECONDS = ["election_timeout", "heartbeat_interval", "close_timeout", "handshake_timeout"]
 SECONDS += ["absence_timeout", "key_lifetime", "propose_timeout", "read_timeout", "membership_timeout"]
 OPTIONAL = ["snapshot_entries", "snapshot_bytes"]
-OTHERS = ["tls", "insecure", "admin_from"]
+OTHERS = ["tls", "insecure", "release_locks_on_exit", "admin_from"]
 COUNTS = [field.name for field in dataclasses.fields(aioraft.Config) if field.name not in [*SECONDS, *OTHERS]]
 
 
@@ -54,6 +54,11 @@ def test_only_deadlines_and_what_may_never_come_may_be_none() -> None:
 def test_insecure_is_a_decision() -> None:
     with pytest.raises(aioraft.ConfigError, match="insecure = 1"):
         aioraft.Config(insecure=1)  # type: ignore[arg-type]
+
+
+def test_releasing_locks_on_exit_is_on_or_off() -> None:
+    with pytest.raises(aioraft.ConfigError, match=r"release_locks_on_exit = 'no': .*True or False"):
+        aioraft.Config(release_locks_on_exit="no")  # type: ignore[arg-type]
 
 
 def test_where_operators_may_come_from_is_one_of_two() -> None:

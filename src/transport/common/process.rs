@@ -1,0 +1,177 @@
+//! Proves that the process at the other end of a connection has exited, if it ran on this machine (rule L3).
+//!
+//! A process id alone proves nothing: the process may run on another machine, or in another PID namespace, even if its
+//! connection comes from a local proxy. So during a handshake a process keeps an anonymous file open, whose name
+//! contains a random number and its PID namespace, and sends a [`ProcessMark`] in its Hello. If this node finds that
+//! file among the descriptors of that process id, it has found the process. Linux shows them only to the same user.
+//! macOS has no marks.
+
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+/// The first pause between two checks whether a process has exited. Each further pause is twice as long.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// How long after the end of its connection a process may take to exit. A process with much memory needs seconds.
+pub const EXIT_WAIT: Duration = Duration::from_secs(10);
+
+/// Where other processes of the same machine can find a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProcessMark {
+    /// The id of the process, in its own PID namespace.
+    pub id: u32,
+    /// Its descriptor of the anonymous file.
+    pub descriptor: u32,
+    /// The random number in the name of that file.
+    pub nonce: u128,
+}
+
+/// The mark of this process. Other processes can find it until this is dropped.
+#[derive(Debug)]
+pub struct OwnMark {
+    /// What to send to them.
+    pub mark: ProcessMark,
+    _file: OwnedFd,
+}
+
+/// A process that was found on this machine.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::transport) struct LocalProcess {
+    id: u32,
+}
+
+impl OwnMark {
+    /// `None` if the system does not support it: then locks of this process last until their leases end.
+    pub fn new() -> Option<Self> {
+        let mut random = [0; 16];
+        getrandom::fill(&mut random).ok()?;
+        let nonce = u128::from_le_bytes(random);
+        let id = std::process::id();
+        let file = system::create(id, nonce)?;
+        let descriptor = u32::try_from(std::os::fd::AsRawFd::as_raw_fd(&file)).ok()?;
+        Some(Self { mark: ProcessMark { id, descriptor, nonce }, _file: file })
+    }
+}
+
+impl ProcessMark {
+    /// Looks for the process on this machine. `None` also for this process itself, which cannot see its own exit.
+    pub(in crate::transport) fn find(self) -> Option<LocalProcess> {
+        (self.id != std::process::id() && system::is_here(self)).then_some(LocalProcess { id: self.id })
+    }
+}
+
+impl LocalProcess {
+    /// Whether the process exits within [`EXIT_WAIT`]. It polls, so that no descriptor stays open for each of thousands
+    /// of clients that have disconnected.
+    pub async fn exits(self) -> bool {
+        let (mut pause, mut left) = (PAUSE_MIN, EXIT_WAIT);
+        while !system::has_exited(self.id) {
+            if left.is_zero() {
+                return false;
+            }
+            tokio::time::sleep(pause).await;
+            left -= pause;
+            pause = (2 * pause).min(left);
+        }
+        true
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod system {
+    use std::fs::read_link;
+    use std::os::fd::OwnedFd;
+    use std::path::Path;
+
+    use rustix::event::{poll, PollFd, PollFlags, Timespec};
+    use rustix::fs::{memfd_create, MemfdFlags};
+    use rustix::io::Errno;
+    use rustix::process::{pidfd_open, Pid, PidfdFlags};
+
+    use super::ProcessMark;
+
+    /// The name of the file of process `id`, if that process is in the caller's PID namespace.
+    fn name(id: u32, nonce: u128) -> Option<String> {
+        let namespace = read_link("/proc/self/ns/pid").ok()?;
+        Some(format!("aioraft {} {id} {nonce:x}", namespace.display()))
+    }
+
+    pub fn create(id: u32, nonce: u128) -> Option<OwnedFd> {
+        memfd_create(name(id, nonce)?, MemfdFlags::CLOEXEC).ok()
+    }
+
+    pub fn is_here(ProcessMark { id, descriptor, nonce }: ProcessMark) -> bool {
+        let (found, name) = (read_link(format!("/proc/{id}/fd/{descriptor}")), name(id, nonce));
+        found.ok().zip(name).is_some_and(|(found, name)| found == Path::new(&format!("/memfd:{name} (deleted)")))
+    }
+
+    /// If the id now belongs to another process, the answer can be a wrong no, but not a wrong yes.
+    pub fn has_exited(id: u32) -> bool {
+        let Some(id) = i32::try_from(id).ok().and_then(Pid::from_raw) else { return false };
+        match pidfd_open(id, PidfdFlags::empty()) {
+            // It is readable once all threads have ended, even before the parent has waited for the process.
+            Ok(process) => {
+                let mut polled = [PollFd::new(&process, PollFlags::IN)];
+                poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents().contains(PollFlags::IN)
+            }
+            Err(error) => error == Errno::SRCH,
+        }
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod system {
+    pub fn create(_id: u32, _nonce: u128) -> Option<std::os::fd::OwnedFd> {
+        None
+    }
+
+    pub fn is_here(_: super::ProcessMark) -> bool {
+        false
+    }
+
+    pub fn has_exited(_id: u32) -> bool {
+        false
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::process::{Child, Command, Stdio};
+
+    use rustix::process::{kill_process, waitid, Pid, Signal, WaitId, WaitIdOptions};
+
+    use super::*;
+
+    /// A process that ends when its input is closed.
+    fn child() -> Child {
+        Command::new("cat").stdin(Stdio::piped()).spawn().unwrap()
+    }
+
+    #[test]
+    fn l3_a_process_is_found_only_by_its_own_file() {
+        let (own, other) = (OwnMark::new().unwrap(), OwnMark::new().unwrap());
+        let mark = own.mark;
+        assert!(system::is_here(mark));
+        assert!(mark.find().is_none(), "this process itself");
+        assert!(!system::is_here(ProcessMark { nonce: other.mark.nonce, ..mark }), "the same id on another machine");
+        assert!(!system::is_here(ProcessMark { descriptor: other.mark.descriptor, ..mark }));
+        assert!(ProcessMark { id: u32::MAX, ..mark }.find().is_none());
+        drop(own);
+        assert!(!system::is_here(mark));
+    }
+
+    #[test]
+    fn l3_a_stopped_process_has_not_exited_and_a_zombie_has() {
+        let mut child = child();
+        let id = Pid::from_child(&child);
+        assert!(!system::has_exited(child.id()));
+        kill_process(id, Signal::STOP).unwrap();
+        waitid(WaitId::Pid(id), WaitIdOptions::STOPPED).unwrap();
+        assert!(!system::has_exited(child.id()));
+        child.kill().unwrap();
+        waitid(WaitId::Pid(id), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
+        assert!(system::has_exited(child.id()));
+        child.wait().unwrap();
+        assert!(system::has_exited(child.id()));
+    }
+}

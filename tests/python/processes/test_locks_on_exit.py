@@ -1,0 +1,159 @@
+"""The locks of a killed process are free at once if a node on its machine has seen it exit, and only then.
+
+Tests rule L3 of docs/internals.md. All locks have a `ttl` of an hour, so no lease ends during a test.
+"""
+
+import asyncio
+import contextlib
+import json
+import signal
+import sys
+
+import pytest
+
+import aioraft
+from aioraft.objects import Counter
+from core_help import DEADLINE
+from processes import reserved_addresses
+
+pytestmark = [
+    pytest.mark.asyncio,
+    pytest.mark.skipif(sys.platform != "linux", reason="only on Linux do nodes see the exit of a process"),
+]
+
+HOLDER = """
+import asyncio, json, sys, aioraft
+from aioraft.objects import Counter
+
+async def main(name, where, data_dir, config):
+    config = aioraft.Config(**config)
+    if data_dir is None:
+        calls = aioraft.connect(where, config=config)
+    else:
+        calls = aioraft.Node(id=3, members={int(id): at for id, at in where.items()}, data_dir=data_dir, config=config)
+    async with calls:
+        room = await calls.groups("rooms", Counter).open("lobby")
+        async with calls.lock(name, ttl=3600), room.lock(name, ttl=3600):
+            print("holds", flush=True)
+            await asyncio.Event().wait()
+
+asyncio.run(main(*json.loads(sys.argv[1])))
+"""
+
+
+@contextlib.asynccontextmanager
+async def holder(name, where, data_dir=None, **config):
+    """A client, or with `data_dir` node 3, that holds the lock `name` in the cluster and in a group."""
+    arguments = json.dumps([name, where, data_dir and str(data_dir), config])
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", HOLDER, arguments, stdout=asyncio.subprocess.PIPE
+    )
+    try:
+        assert await asyncio.wait_for(process.stdout.readline(), DEADLINE) == b"holds\n"
+        yield process
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+
+
+@contextlib.asynccontextmanager
+async def nodes_of(members, ids, folder, **options):
+    """Start these nodes. Yields two places with locks: the first node, and its copy of a group."""
+    async with contextlib.AsyncExitStack() as stack:
+        nodes = [aioraft.Node(id=id, members=members, data_dir=folder / str(id), **options) for id in ids]
+        await asyncio.gather(*map(stack.enter_async_context, nodes))
+        rooms = [node.groups("rooms", Counter) for node in nodes]
+        yield nodes[0], await rooms[0].open("lobby")
+
+
+async def take(places, name):
+    for place in places:
+        async with place.lock(name, timeout=DEADLINE):
+            pass
+
+
+async def is_held(places, name):
+    held = []
+    for place in places:
+        await place.read_barrier()
+        held.append(any(it.name == name for it in await place.locks()))
+    return held == [True, True]
+
+
+@contextlib.asynccontextmanager
+async def beside_node_3(folder, **config):
+    """Nodes 1 and 2 in this process, and node 3 as the holder of the lock "a"."""
+    with reserved_addresses(3) as members:
+        async with contextlib.AsyncExitStack() as stack:
+            # The cluster forms only when all three run.
+            yield await asyncio.gather(
+                stack.enter_async_context(nodes_of(members, [1, 2], folder)),
+                stack.enter_async_context(holder("a", members, folder / "3", **config)),
+            )
+
+
+@pytest.mark.parametrize("leader", [1, 3], ids=["follower", "leader"])
+async def test_the_locks_of_a_killed_node_are_free_at_once(tmp_path, leader):
+    async with beside_node_3(tmp_path) as (places, process):
+        await places[0].transfer_leader(leader)
+        process.kill()
+        await take(places, "a")
+
+
+async def test_a_node_that_has_opted_out_keeps_its_locks(tmp_path):
+    async with beside_node_3(tmp_path, release_locks_on_exit=False) as (places, process):
+        process.kill()
+        await process.wait()
+        async with holder("later", places[0].address) as later:
+            later.kill()
+            await take(places, "later")
+        assert await is_held(places, "a")
+
+
+@pytest.mark.parametrize("transport", ["tcp", "unix"])
+async def test_the_locks_of_a_killed_client_are_free_at_once_unless_it_has_opted_out(tmp_path_factory, transport):
+    folder = tmp_path_factory.mktemp("exit")  # a socket's path must be short
+    async with nodes_of({1: "127.0.0.1:0"}, [1], folder, client_socket=folder / "s") as places:
+        where = places[0].address if transport == "tcp" else f"unix:{folder / 's'}"
+        async with holder("kept", where, release_locks_on_exit=False) as kept, holder("freed", where) as freed:
+            kept.kill()
+            await kept.wait()
+            freed.kill()
+            await take(places, "freed")
+            assert await is_held(places, "kept")
+
+
+@contextlib.asynccontextmanager
+async def proxy_to(address):
+    """Yields the proxy's address, and a list of its connections."""
+    host, port = address.rsplit(":", 1)
+    writers = []
+
+    async def copy(reader, writer):
+        with contextlib.suppress(ConnectionError), contextlib.closing(writer):
+            while data := await reader.read(65536):
+                writer.write(data)
+
+    async def serve(reader, writer):
+        from_node, to_node = await asyncio.open_connection(host, int(port))
+        writers.extend([writer, to_node])
+        await asyncio.gather(copy(reader, to_node), copy(from_node, writer))
+
+    with contextlib.closing(await asyncio.start_server(serve, "127.0.0.1", 0)) as server:
+        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}", writers
+
+
+async def test_a_client_that_has_only_lost_its_connections_keeps_its_locks(tmp_path):
+    async with (
+        nodes_of({1: "127.0.0.1:0"}, [1], tmp_path) as places,
+        proxy_to(places[0].address) as (proxy, connections),
+        holder("stopped", proxy) as stopped,
+    ):
+        stopped.send_signal(signal.SIGSTOP)
+        for connection in connections:
+            connection.close()
+        async with holder("later", places[0].address) as later:
+            later.kill()
+            await take(places, "later")
+        assert await is_held(places, "stopped")
