@@ -144,8 +144,8 @@ impl Arrivals {
             let held = self.held.entry(peer).or_default();
             let before = held.back().map_or(now, |(due, _)| *due);
             match (fate, &event) {
-                // Nodes rely on TCP to deliver this report, and do not always send it again. So it is delayed instead
-                // of dropped.
+                // Nodes rely on TCP to deliver a report about the cluster's formation, and do not always send it again.
+                // So it is delayed instead of dropped.
                 (Delivery::Lost, NetworkEvent::Formation { .. }) => held.push_back((before.max(now + RESEND), event)),
                 (Delivery::Lost, _) => {}
                 (Delivery::Delayed(by), _) => held.push_back((before.max(now + by), event)),

@@ -88,8 +88,8 @@ pub fn inspect(dir: &Path, wanted: Option<&GroupName>) -> Result<Report, Inspect
     Err(InspectError::Busy(dir.to_path_buf()))
 }
 
-/// Returns the node record of a data directory; `None` if no node has been started there. Reads neither snapshots nor
-/// the log's entries.
+/// Returns the node record, in which a data directory stores its node's id, identity and boot number; `None` if no node
+/// has been started there. Reads neither snapshots nor the log's entries.
 ///
 /// # Errors
 /// The record cannot be read. A node must not take such a directory for a new one: each attempt to start would ask the

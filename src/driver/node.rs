@@ -150,7 +150,7 @@ struct Driver {
     admin_calls: AdminCalls,
 }
 
-/// The port of the first group.
+/// The port of the first group: the queues and the shared state between the driver and the application.
 struct FirstPort {
     port: Port,
     /// What the application has sent. Kept from round to round, to reuse the memory.

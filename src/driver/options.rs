@@ -29,7 +29,8 @@ pub struct NodeOptions {
     pub tuning: Tuning,
     /// Whether the state machine has snapshots. Without them, the log is never compacted.
     pub takes_snapshots: bool,
-    /// Whether the application also gets the commands of replicated objects, and notes. `aioraft.Node` always sets it.
+    /// Whether the application also gets the commands of replicated objects, and the messages between them
+    /// (`CommandKind::Note`). `aioraft.Node` always sets it.
     pub has_objects: bool,
     /// The index and term of the last entry that a durable state machine contains (rule D2).
     pub durable_applied: Option<(u64, u64)>,
@@ -46,7 +47,7 @@ pub struct NodeOptions {
     pub faults: Option<InjectedFaults>,
 }
 
-/// How a node joins by itself.
+/// How a node joins by name: it asks the cluster for an id, and becomes a voter without an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joins {
     /// The node's name. When it gets its vote, a former member of this name is removed.

@@ -77,7 +77,7 @@ pub struct Recovery {
     /// The time of the last command in the log, by the clock of the leader that appended it, in nanoseconds since 1970;
     /// 0 if there is none.
     pub last_wall_ns: u64,
-    /// Kind and name of the groups of which this node has no current copy. They continue with an older state, or
+    /// Kind and name of the groups of which this node has no current replica. They continue with an older state, or
     /// without any.
     pub groups_without_copy: Vec<(String, String)>,
     /// The path of the copy of the directory.
@@ -233,8 +233,8 @@ fn entries(
     let mut members = replicated.membership.clone();
     let mut conf = replicated.conf_state.clone();
     if !conf.voters_outgoing.is_empty() {
-        // The first entry leaves an unfinished joint configuration. The recovery is planned on the state after that
-        // entry.
+        // The log ends in a joint configuration, so an additional first entry ends that configuration. The recovery is
+        // planned on the state after that entry.
         changes.push(leave.clone());
         conf.learners.append(&mut conf.learners_next);
         conf.voters_outgoing.clear();

@@ -299,7 +299,7 @@ fn m1_a_wiped_directory_does_not_come_back_under_its_old_id() {
     std::fs::remove_dir_all(dir.path().join("3")).unwrap();
     let mut wiped = Host::start(options(3, &members, Listen::Address(members[&3].clone()), Some(dir.path())));
     wiped.until("listens", |host| host.listening);
-    // The others continue without it, and it receives no entries from them.
+    // The others continue without the wiped node, and it receives no entries from them.
     for n in 1..=50 {
         hosts[&1].propose(n + 1, b"y");
         hosts.get_mut(&1).unwrap().until("goes on", |host| host.applied.len() as u64 == n + 1);
@@ -419,7 +419,7 @@ fn a_new_node_waits_to_be_added_is_promoted_and_takes_the_place_of_another() {
     assert_eq!(gone.stopped.clone().flatten().unwrap().ended, Some(Ended::Removed));
 }
 
-/// Asks all nodes in `members` for a place in the cluster, until one provides it.
+/// Asks the nodes in `members`, one after the other, to add a node with this name, until one of them succeeds.
 fn join(members: &BTreeMap<u64, String>, name: &str, identity: u128, address: &str) -> Joined {
     let ask = AdminAsk::Join(Join {
         name: name.into(),
@@ -534,7 +534,8 @@ fn m3_a_cluster_that_lost_its_quorum_goes_on_from_one_directory_and_the_others_a
     assert!(locked.contains("is used by another node"), "{locked}");
     let ids = hosts.keys().copied().collect::<Vec<_>>();
     ids.into_iter().for_each(|id| drop(hosts.remove(&id).unwrap().close()));
-    // Its log is on another disk. There are also a socket that a crash has left, and links that lead nowhere new.
+    // Node 1's log is behind a link, as if on another disk. The directory also has a socket left by a crash, a link to
+    // itself, and a broken link.
     let elsewhere = dir.path().join("elsewhere");
     fs::rename(path.join("log"), &elsewhere).unwrap();
     for (to, link) in [(elsewhere.as_path(), "log"), (Path::new("."), "again"), (Path::new("gone"), "old")] {
@@ -765,15 +766,15 @@ fn connected(host: &Host, peer: u64) -> bool {
     status.peers.iter().any(|other| other.id == peer && other.connected)
 }
 
-/// A cluster after node 3 was restarted from an older copy of its directory, and the others were restarted too, with
-/// the logs of all three.
+/// A cluster after node 3 was restarted from an older copy of its directory, and the others were restarted too. `logs`
+/// has the log messages of each node.
 struct PutBack {
     hosts: BTreeMap<u64, Host>,
     logs: BTreeMap<u64, TestLog>,
 }
 
 fn put_back(mut hosts: BTreeMap<u64, Host>, members: &BTreeMap<u64, String>, dir: &Path, older: &Path) -> PutBack {
-    // Wait until the others have received its last message.
+    // Close node 3 first, and wait until the others have received its last message.
     hosts.remove(&3).unwrap().close();
     for (_, mut host) in hosts {
         host.until("node 3 is gone", |host| !connected(host, 3));

@@ -17,7 +17,7 @@ use crate::port::{self, Completion, Request};
 use crate::storage::snapshot::{Form, Head, SnapshotFile, SnapshotName, SnapshotStore};
 use crate::storage::StorageError;
 
-/// How many completions the application handles in one turn of its event loop.
+/// How many completions (messages from its node) the application handles in one turn of its event loop.
 const TURN: usize = 64;
 
 /// One in `REMEMBERED_EVERY` applied commands is remembered, and the newest `REMEMBERED_MAX` of these are kept: the
@@ -25,7 +25,7 @@ const TURN: usize = 64;
 const REMEMBERED_EVERY: u64 = 8;
 const REMEMBERED_MAX: usize = 500;
 
-/// The token of every read of `commits()`. Clients' calls have other tokens.
+/// The token (the id of a pending call) of every read of `commits()`. Clients' calls have other tokens.
 const READER: Token = 0;
 
 impl World {

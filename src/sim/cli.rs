@@ -20,7 +20,7 @@ use crate::mutants::{self, Mutant};
 /// Each deliberate bug must be found within this many seeds.
 pub const SEEDS_PER_MUTANT: u64 = 200;
 
-/// How often a long run prints its progress.
+/// How often `sim seeds` prints its progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 
 /// How many lines of a transcript are printed. The whole transcript is in a file.
@@ -54,7 +54,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// A random seed to begin with, so that each run tries new seeds.
+/// A random seed to begin with, so that each invocation tries new seeds.
 pub fn new_seed() -> u64 {
     getrandom::u64().unwrap_or(1) >> 16
 }

@@ -218,7 +218,8 @@ impl FileDisk {
     /// The log changes its files when it is dropped. So the next start gets a copy of the files as they were at the
     /// crash.
     fn crash(&mut self, writer: &mut dyn LogWriter, writing: Option<WriteBatch>, power_fails: bool, rng: &mut Rng) {
-        // A batch takes one sync, and two more if the log begins a new file.
+        // The power fails after a random number of further syncs. A batch takes one sync, and two more if the log
+        // begins a new file.
         self.power.fail(if writing.is_some() { rng.usize(0..3) } else { 0 });
         let tears = power_fails || writing.is_some();
         if let Some(batch) = writing {

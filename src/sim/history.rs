@@ -5,10 +5,10 @@
 //!
 //! | line | meaning |
 //! |---|---|
-//! | `CALL call TIME KEY ACTION` | a client is about to make a call. `CALL` is a number that no other call in this file has |
+//! | `CALL call TIME KEY ACTION` | a client is about to make a call. `CALL` is a number, unique in this file |
 //! | `CALL ok TIME ANSWER` | the call was answered |
 //! | `CALL applied TIME` | the call took effect, but its answer was lost |
-//! | `CALL refused TIME` | the call did not take effect, and never will ("not committed", or a read without an answer) |
+//! | `CALL refused TIME` | the call has no effect, now or later ("not committed", or a read without an answer) |
 //! | `CALL unknown TIME` | the call has taken effect, will do so later, or never |
 //!
 //! `KEY` names an object, and determines its kind (`objects::kind`). `ACTION` is `read`, `pop`, `push VALUE`, `add BY`,
@@ -33,7 +33,7 @@ pub struct Histories {
 pub struct Judgement {
     /// How many histories were checked.
     pub histories: u64,
-    /// Histories that are not linearizable. Each ends where it becomes wrong.
+    /// Histories that are not linearizable. Each is cut off at the first moment at which it is wrong.
     pub wrong: Vec<(Key, Vec<HistoryCall>)>,
     /// Objects whose histories took too long to check.
     pub undecided: Vec<Key>,

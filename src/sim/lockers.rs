@@ -1,6 +1,6 @@
 //! Applications that use locks. Each waits for a lock, works under it for a while, and releases it. An application
 //! renews its leases while its event loop runs. It relies on a lease for as long as `aioraft.coordination` does, by a
-//! clock that drifts (rule L1).
+//! clock that drifts (rule L1). A claim is one request for a lock: it first waits for the lock, and then holds it.
 
 use std::collections::BTreeMap;
 
@@ -32,8 +32,8 @@ const LAST_CLAIM: Time = 4 * SECOND;
 /// How many locks one application holds or waits for at the same time.
 const CLAIMS_MAX: usize = 2;
 
-/// For how many thousandths of a lease a node or a client relies on its lock. A tenth is left to end the work, and two
-/// clocks may drift apart by four thousandths.
+/// For how long a node or a client relies on its lock, in thousandths of the lock's time to live. A tenth is reserved
+/// for ending the work, and four thousandths for the drift between two clocks.
 const LEASE_PER_MILLE: u64 = 1000 - 100 - 4;
 
 /// The locks that one application holds or waits for.

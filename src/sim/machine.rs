@@ -112,7 +112,8 @@ impl Machine {
 pub struct MachineFaults {
     /// Whether it is without power. Then it does not even refuse connections.
     pub is_off: bool,
-    /// Until then, a proxy in front of it accepts connections and closes them at once, in both directions.
+    /// Until this time, a proxy in front of the machine accepts connections and closes them at once, in both
+    /// directions.
     pub hangs_up_until: Time,
     /// Its process is suspended until then.
     pub paused_until: Time,
@@ -215,7 +216,7 @@ pub struct Process {
     /// The list of members that it was started with.
     pub listed: BTreeMap<NodeId, String>,
     pub queues: ApplicationQueues,
-    /// What the checkers saw of its engine last.
+    /// The state of its engine that was last reported to the checkers.
     pub seen: Seen,
     pub fate: Fate,
     pub application: Application,

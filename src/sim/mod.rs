@@ -11,7 +11,7 @@
 //! | `wiring`, `network` | dialling, the handshake, and connections that keep their order until they break |
 //! | `disk` | disks that keep what was synced |
 //! | `clock` | clocks that drift and jump |
-//! | `application`, `state`, `objects`, `workload` | the application and its state machine, the clients, and their calls |
+//! | `application`, `state`, `objects`, `workload` | the application, its state machine, the clients and their calls |
 //! | `lockers` | applications that use locks |
 //! | `remotes` | clients without a replica, and their messages to and from the nodes that serve them |
 //! | `groups`, `group_remotes` | groups besides the first one, with their applications and clients |

@@ -125,7 +125,8 @@ impl World {
             let later = self.now + self.rng.u64(1..3000) * MS;
             self.schedule(later, Happening::AskAgain(Box::new(again)));
         }
-        // A machine that joins by name repeats its request until it is a member, or until the node that it asks is down.
+        // A machine that joins by name repeats its request until it is a member, or until the node that it asks is
+        // down.
         let repeats = request.is_by_name() || !request.is_impossible && self.rng.bool();
         let again = repeats.then(|| self.through_any(&request, timeout));
         self.call_for_change(machine, request, timeout, again);
@@ -154,7 +155,7 @@ impl World {
         again: Option<Again>,
     ) {
         let Some(process) = self.caller(machine) else { return };
-        // The same check as in `driver::node::admin`.
+        // The name of a running member is refused, as in `driver::node::admin`.
         if let Some(Joins { name, identity: Some(identity) }) =
             request.joins.as_ref().and_then(|joins| joins.by.as_ref())
         {
@@ -173,7 +174,8 @@ impl World {
             self.mark(&mut changes, &members, token);
         }
         for change in &mut changes {
-            // Otherwise a member that is added again would keep its metadata, with the number of an earlier call.
+            // A new learner gets a placeholder if its call left no number. Otherwise a member that is added again would
+            // keep its metadata, with the number of an earlier call.
             match change {
                 Change::AddLearner { id: 1.., member } if member.metadata.is_empty() => {
                     member.metadata.insert("call".to_owned(), "unknown".to_owned());
@@ -215,7 +217,8 @@ impl World {
         }
         match (how, joins) {
             (ChangeEnded::Done { ids, .. }, Some(Newcomer { machine, by })) => {
-                // A data directory is created only once. If it is lost, a second answer does not bring it back.
+                // A data directory is created only once. If it was lost, the answer to a repeated request must not
+                // create another one with the same identity.
                 let identity = by.as_ref().and_then(|by| by.identity);
                 let is_made = identity.is_some_and(|identity| self.callers.operator.made.contains(&identity));
                 if self.is_free(machine) && !is_made && self.now < HEALED {

@@ -26,7 +26,7 @@ pub const END: Time = 60 * SECOND;
 /// Without earlier faults, the cluster has a leader by then.
 pub const LED_FROM: Time = 8 * SECOND;
 
-/// The maximum size of a command of a guest (a user's state machine): the default of `Config.max_entry_bytes`.
+/// The maximum size of a command of a guest (a user's state machine).
 pub const GUEST_BYTES_MAX: usize = 1 << 20;
 
 /// In most runs, all clients together make about this many calls per second, because more calls would leave less time
@@ -63,7 +63,8 @@ pub enum Crash {
 pub enum PlannedChange {
     /// A machine with an empty disk becomes a member: one that never was a member, was removed, or has lost its disk.
     Join { machine: usize, id: JoinId },
-    /// A machine with an empty disk joins by name, perhaps not for the first time. It gets a vote without a call.
+    /// A machine with an empty disk joins by name, perhaps not for the first time. The cluster chooses its id, and
+    /// promotes it without a further call.
     JoinByName { machine: usize },
     /// A learner gets a vote.
     Promote,
@@ -110,7 +111,8 @@ pub enum Lie {
 /// A fault. Durations are in virtual nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The process crashes after `after` more steps, and is started again when the time `down` has passed.
+    /// The process crashes after `after` more steps, and is started again when the time `down` has passed. A step is a
+    /// part of a round, or one output of the node.
     Crash { target: Target, kind: Crash, after: u32, down: Time },
     /// The application asks for a leadership transfer to this machine's node, or to the follower whose log is longest.
     /// The call has a deadline after `timeout`.
@@ -176,7 +178,8 @@ pub enum Fault {
 pub enum Since {
     /// The beginning of the run.
     Beginning,
-    /// The moment at which this many stages of the cluster's formation are durable, counted over all nodes.
+    /// The moment at which the nodes have stored this many stages of the cluster's formation, in total. Each founder
+    /// stores up to two: `FormationStage::Prepared` and `Formed`.
     Stage(u32),
 }
 
@@ -244,7 +247,7 @@ pub struct Plan {
     pub troubled_installs: bool,
     /// Whether processes crash when a membership change is appended or takes effect.
     pub troubled_changes: bool,
-    /// Whether the founders have names, and other nodes join by name.
+    /// Whether the founders have names, and other nodes join by name ([`PlannedChange::JoinByName`]).
     pub names: bool,
     /// Whether many reads have deadlines that are too short for an answer.
     pub hasty_reads: bool,
@@ -732,8 +735,8 @@ impl Plan {
         self.faults.retain(|it| !matches!(it.fault, Fault::RollBack { .. } | Fault::Clone { .. }));
     }
 
-    /// Gives only some nodes a high `max_entry_bytes`, as if an operator had stopped halfway through an increase: what
-    /// one leader accepts, the next one refuses for good.
+    /// Gives only some nodes a high `max_entry_bytes`, as if an operator had raised it on only a part of the cluster.
+    /// So the next leader may permanently refuse a command that one leader accepted.
     fn draw_entry_limits(&mut self, rng: &mut Rng) {
         self.padding = self.padding.max(1000);
         let low = (0..self.machines()).filter(|_| rng.bool());

@@ -1,4 +1,4 @@
-//! The loss of a majority of the voters for good. The operator recovers the cluster from one data directory, with the
+//! The permanent loss of a majority of the voters. The operator recovers the cluster from one data directory, with the
 //! code of `aioraft recover`, which may crash as well.
 
 use std::collections::BTreeSet;

@@ -345,8 +345,8 @@ impl World {
     fn watch_changes(&mut self, machine: MachineId, process: &Process, changes: &[Change]) {
         let id = process.id;
         self.trace.note(self.now, &[22, machine as u64], || format!("node {id}: by itself {changes:?}"));
-        // A member with `leaves_since` does not count: its removal was requested before, and it is leaving its groups.
-        // A new leader may have applied its removal in this same round.
+        // A removal is not reported if it was requested before: the member is then leaving its groups (`leaves_since`).
+        // The member may even be gone already, because a new leader may have applied its removal in this same round.
         let members = &process.node.replica.engine.membership().members;
         let leaves = |id: &NodeId| members.get(id).is_none_or(|member| member.leaves_since > 0);
         for change in changes {
@@ -426,7 +426,7 @@ impl World {
         if process.rounds % ROUNDS_PER_DIGEST != 0 {
             return;
         }
-        // Once the cluster is formed, this state changes only with an entry.
+        // Once the cluster is formed, the hash changes only when an entry is applied, so it is computed only then.
         if process.seen.digest.0 <= BOOTSTRAP.0
             || process.seen.digest.0 != process.node.replica.engine.cursors().applied
         {

@@ -13,7 +13,7 @@ use super::world::{RunFigures, World};
 use crate::engine::preferred_leader;
 use crate::mutants::{set as set_mutant, Mutant};
 
-/// As in `main.rs`.
+/// The same fast allocator as in `main.rs`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -55,7 +55,7 @@ fn what_once_failed_does_not_fail_again() {
     });
 }
 
-/// Each of two busy groups gets a node for its leader, also if both are meant to have the same one.
+/// Two busy groups get their leaders on different nodes, even if both have the same preferred leader.
 #[test]
 fn the_leaders_of_busy_groups_go_to_different_nodes() {
     let mut moved = 0;
@@ -88,7 +88,7 @@ fn only_nodes_drive_engines() {
     }
 }
 
-/// Otherwise the driver and the simulator could take the steps of a round in different orders.
+/// If the driver and the simulator ordered the steps of a round themselves, their orders could differ.
 #[test]
 fn only_the_node_orders_its_round() {
     let mut paths =
@@ -108,11 +108,11 @@ fn only_the_node_orders_its_round() {
     assert_eq!(rounds, 2);
 }
 
-/// Otherwise the simulator would not really lose or repeat packets, and clients would change their hosts without an
-/// effect.
+/// Checks that the faults have an effect: packets are really lost and repeated, and a client that changes its host
+/// really sends commands twice.
 #[test]
 fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
-    /// The first seed whose clients without a replica use groups, as one world of thirty does.
+    /// The first seed whose clients without a replica use groups. About one seed in thirty has such clients.
     const RAREST: u64 = 43;
     let mut total = RunFigures::default();
     for seed in RAREST..RAREST + 200 {
@@ -125,7 +125,7 @@ fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
     panic!("one of these never happens: {total}");
 }
 
-/// Each kind of checker finds a deliberate bug. `make test` tries only the first few. `make sim-mutants` tries all bugs.
+/// Each kind of checker finds a deliberate bug. `make test` tries only the first few. `make sim-mutants` tries all.
 #[test]
 fn deliberate_bugs_are_found() {
     let expected = [

@@ -17,12 +17,12 @@ use crate::mutants::{self, Mutant};
 use crate::transport::handshake::check_ends;
 use crate::transport::{Addresses, Gate as _, Hello, NetworkEvent, Refusal, Source};
 
-/// How often a handshake checks whether the record of a start is durable.
+/// How often a handshake checks whether the node has durably recorded the peer's start.
 const RECORD_POLL: Time = 5 * MS;
 const REDIAL_MIN: Time = 50 * MS;
 const REDIAL_MAX: Time = 2 * SECOND;
-/// An end of a connection on which nothing has arrived for this long counts as silent: four or five times
-/// `transport::NetworkOptions::speaks_every`.
+/// An end of a connection on which nothing has arrived for this long counts as silent: four or five times the keepalive
+/// interval (`transport::NetworkOptions::speaks_every`).
 const SILENCE: std::ops::Range<Time> = 2000 * MS..2500 * MS;
 /// How many inbound connections a process keeps from one peer.
 const INBOUND_MAX: usize = 4;
@@ -311,7 +311,8 @@ impl World {
         }
     }
 
-    /// An end of a connection may have received nothing for too long. If the cause remains, it closes the connection.
+    /// An end of a connection may have received nothing for too long. It closes the connection if a link is still
+    /// blocked, the connection is dead, or the other process is still suspended.
     pub(super) fn silent(&mut self, id: ConnectionId, end: usize) {
         let Some(connection) = self.wires.connections.get(&id) else { return };
         let [one, other] = connection.ends.map(|place| place.machine);
@@ -395,7 +396,7 @@ impl World {
         }
     }
 
-    /// Both ends will check whether the connection is still silent.
+    /// Schedules a check at both ends, after [`SILENCE`], of whether the connection is still silent.
     pub(super) fn fall_silent(&mut self, id: ConnectionId) {
         for end in [DIALLER, ACCEPTOR] {
             let at = self.now + self.rng.u64(SILENCE);
@@ -463,8 +464,8 @@ fn check(process: &Process, ours: &Hello, theirs: &Hello) -> Result<bool, Refusa
     Ok(process.node.members.borrow().remembers(theirs.from))
 }
 
-/// Reports to the node if the route to `peer` has changed (`transport::Peers::reroute`). A new connection comes with the
-/// peer's hello message.
+/// Reports to the node if the route to `peer` has changed (`transport::Peers::reroute`). `hello` is the peer's hello
+/// message, if a connection was added.
 fn reroute(process: &mut Process, peer: NodeId, hello: Option<Rc<Hello>>) {
     let Some(entry) = process.network.peers.get_mut(&peer) else { return };
     let lost = entry.reported.is_some_and(|reported| !entry.connections().any(|connection| connection == reported));

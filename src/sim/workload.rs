@@ -110,7 +110,7 @@ impl Workload {
     }
 }
 
-/// Longer than any run.
+/// The time to live of idempotency keys, which is longer than any run.
 const KEY_TTL: Time = 3600 * SECOND;
 
 fn under_key(call: Token, payload: &[u8]) -> Command {

@@ -19,7 +19,7 @@ pub struct Report {
     pub is_locked: bool,
     /// The format's version; `None` if there is none yet, or if it cannot be read.
     pub format: Option<u64>,
-    /// The node record; `None` if no node has been started there yet, or if it cannot be read.
+    /// What the directory stores about its node; `None` if no node has been started there yet, or if it cannot be read.
     pub node: Option<NodeRecord>,
     /// The group that is shown in full; `None` for the first one.
     pub group: Option<GroupId>,

@@ -195,7 +195,8 @@ fn what_prevents_a_start_is_reported_as_by_the_node() {
             let record = snapshot(opened);
             let name = SnapshotName::decode(record.1.as_slice()).unwrap();
             opened.writer.write(batch(&formed(), vec![GroupWrite { records: vec![record], ..group() }])).unwrap();
-            // A snapshot that was finished since the start is kept until the log has named it.
+            // A snapshot that was finished since the start is kept until the log has named it. So the first call names
+            // the file, and only the second one removes it.
             opened.snapshots.retain(&[name]).unwrap();
             opened.snapshots.retain(&[]).unwrap();
         }),

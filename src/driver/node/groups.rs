@@ -1,4 +1,5 @@
-//! The ports of the groups besides the first one. They share the driver's thread and its wake-ups.
+//! The ports (queues to and from the applications) of the groups besides the first one. They share the driver's thread
+//! and its wake-ups.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

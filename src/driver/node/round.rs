@@ -67,7 +67,8 @@ impl Environment for Driver {
     }
 
     fn pass_calls(&mut self) -> Result<(), Stop> {
-        // Read before the inbox: the request that opens a woken group's port is then in the inbox or already handled.
+        // Take the woken groups before the inbox. The request that opens the port of such a group is then in the inbox,
+        // or has been handled already.
         let woken = std::mem::take(&mut *self.first.port.woken.lock());
         self.take_inbox()?;
         self.take_group_inboxes(woken)

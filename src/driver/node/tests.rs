@@ -345,11 +345,11 @@ fn the_status_shows_a_change_of_the_members_that_is_applied_and_not_durable_yet(
     });
 }
 
-/// A session holds locks, and its id is no secret.
+/// A session holds locks, and its id is no secret. So knowing the id must not suffice to close the session.
 #[test]
 fn a_client_that_may_only_read_ends_no_session_of_another() {
     run(async {
-        let mut rig = Rig::new(1); // which knows no connection that may write
+        let mut rig = Rig::new(1); // its network knows neither client, so neither may write
         let clients = |rig: &Rig| rig.driver.node.replica.engine.status().clients;
         rig.until("leads", |rig| rig.driver.node.replica.engine.status().applied == 2).await;
         let ttl_ns = 60_000_000_000;
@@ -371,7 +371,8 @@ fn a_client_that_may_only_read_ends_no_session_of_another() {
     });
 }
 
-/// The node itself renews the locks of its last start. No application may be there to apply that.
+/// The node itself proposes a renewal, which frees the locks of its previous start. The group must rest afterwards,
+/// even if it has no application that applies this entry.
 #[test]
 fn g3_a_group_without_an_application_rests_after_the_node_has_renewed_its_locks() {
     run(async {
@@ -681,7 +682,7 @@ fn c1_applications_of_groups_share_their_room_and_none_holds_up_another() {
         rig.ticks(10).await;
         groups.iter_mut().for_each(RigGroup::take);
         let all = groups.iter().flat_map(|group| &group.waiting).sum::<usize>();
-        // The last batch that has room may be larger than the room, and then each group gets a small one.
+        // The last batch that begins below the shared limit may exceed it. After that, each group gets one small batch.
         let most = tuning().max_unapplied_bytes * 5 / 4 + GROUPS as usize * 2 * PAYLOAD;
         assert!(all <= most, "{all} bytes are waiting where {most} may");
         assert_eq!(rig.port.completions.unapplied_bytes_of_groups(), all);
@@ -696,7 +697,7 @@ fn c1_applications_of_groups_share_their_room_and_none_holds_up_another() {
             last.take();
         }
         assert_eq!(last.handed, COUNT);
-        // Groups that are closed take no room.
+        // Entries of closed groups no longer count towards the shared limit.
         let left = groups.iter().flat_map(|group| &group.waiting).sum::<usize>();
         assert_eq!(rig.port.completions.unapplied_bytes_of_groups(), left);
         let Rig { driver, port, .. } = rig;

@@ -126,7 +126,7 @@ pub(super) fn begin_anew(meta: Meta, id: NodeId, identity: Identity, index: u64)
     let recoveries = membership.recoveries().saturating_add(LOST_RECOVERIES);
     let position = LogPosition { index, timestamp_ns, recoveries };
     // When a holder's claims end, the next waiting claim gets the lock. So the loop runs until no holder is left. The
-    // ticks of timers stay, because each is claimed only once (rule L2).
+    // state of timers is kept, because each firing must be claimed only once (rule L2).
     while let Some(held) = coordination.held(1, None).pop() {
         coordination.leave(position, held.holder.owner);
     }

@@ -18,7 +18,7 @@ use crate::storage::disk;
 use crate::storage::snapshot::backup::{BackupWriter, Missing};
 use crate::storage::snapshot::{self, Form, Head};
 
-/// The index of the first group's snapshot is one higher.
+/// The snapshot of each group in a backup is at this index plus the group's id.
 const INDEX: u64 = 500;
 const TERM: u64 = 7;
 const DAY_NS: u64 = 86_400_000_000_000;
@@ -164,7 +164,7 @@ fn m4_groups_begin_anew_behind_all_that_was_seen_of_them_with_the_founder_alone(
 fn groups_that_a_backup_lacks_are_named() {
     let home = tempfile::tempdir().unwrap();
     let named = |names: &[&str]| names.iter().map(|name| ("shops".to_owned(), (*name).to_owned())).collect::<Vec<_>>();
-    // Releases that did not save groups have written such a file.
+    // Older versions, which did not back up groups, wrote such files.
     let file = backup(home.path(), &meta_with_groups());
     let restored = restore(&file, &home.path().join("one"), &founder()).unwrap();
     assert_eq!((restored.groups, restored.groups_without_copy), (0, named(&["north", "south", "west"])));

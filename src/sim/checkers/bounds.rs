@@ -19,7 +19,8 @@ const COMMAND_BYTES_MIN: u64 = 104;
 const ENTRIES_SPARE: u64 = 100;
 
 /// A log that is too long must stop growing within this time, also while the leader keeps entries for a slow follower.
-/// Each new slow link restarts this time, since a series of them can outlast it.
+/// The time starts again whenever a link of the machine becomes slow: several slow links in a row can keep a follower
+/// behind for longer.
 const COMPACTED_WITHIN: Time = 20 * SECOND;
 
 pub struct Bounds {

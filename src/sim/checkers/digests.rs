@@ -21,7 +21,7 @@ impl Checker for Digests {
 
     fn see(&mut self, _: &Scene, event: &MachineEvent) -> Verdict {
         let (digests, applied, digest, of) = match event {
-            // Before a node has applied anything, its members are those that it was started with.
+            // Before a node has applied anything, its members are those that it was started with, so nodes may differ.
             MachineEvent::Digest { applied, .. } if *applied <= BOOTSTRAP.0 => return Ok(()),
             MachineEvent::Digest { applied, digest } => (&mut self.engine, applied, digest, "engine"),
             MachineEvent::ApplicationDigest { applied, digest } => {

@@ -20,7 +20,8 @@ use crate::sim::objects::{Answer, Key, Object, ObjectAction};
 /// Steps after which a search ends without a decision.
 const STEPS_MAX: usize = 300_000;
 
-/// How many of 1,000 histories may be undecided. A run with more fails, because it proves too little.
+/// How many of 1,000 histories may be undecided. With more, `sim seeds` and `sim judge` fail, because they prove too
+/// little.
 #[cfg(feature = "mutants")]
 pub const UNDECIDED_PER_MILLE_MAX: u64 = 20;
 

@@ -1,5 +1,5 @@
-//! A lock has one holder at a time, by the simulator's own clock (rule L1). Fencing tokens grow (rule M4). Each tick of
-//! a timer is claimed once (rule L2). Every machine that waits for a lock gets it in the end.
+//! A lock has one holder at a time, by the simulator's own clock (rule L1). Fencing tokens grow (rule M4). Each tick
+//! (firing) of a timer is claimed once (rule L2). Every machine that waits for a lock gets it in the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -18,7 +18,7 @@ pub struct ChainedEntry {
     pub chain: u64,
 }
 
-/// The hash of the log up to the bootstrap.
+/// The hash of a new log, which begins after [`BOOTSTRAP`].
 const NOTHING: u64 = 0;
 
 #[derive(Debug)]

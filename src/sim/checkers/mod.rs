@@ -153,8 +153,8 @@ trait Checker {
         Ok(())
     }
 
-    /// How many histories this checker has checked and left undecided, if it checks any. A run fails if too many are
-    /// undecided.
+    /// How many histories this checker has checked and left undecided, if it checks any. `sim seeds` fails if too many
+    /// are undecided over all its seeds.
     fn judged(&self) -> Option<Judged> {
         None
     }

@@ -39,7 +39,7 @@ impl EntryEffect {
     fn of_command(bytes: &[u8], singles: Vec<(NodeId, ConfChangeType)>) -> Self {
         match decode(bytes) {
             Err(_) => Self::Nothing,
-            // The leader's own entry about the time.
+            // The leader appends such an entry only to advance replicated time.
             Ok(header) if header.kind == CommandKind::Note && header.number == 0 => Self::Nothing,
             Ok(header) if header.kind != CommandKind::Membership => Self::Command(header),
             Ok(header) => {
