@@ -28,7 +28,7 @@
 //! # Defects of raft-engine
 //!
 //! 1. After a failed fsync it panics, or reports success. So `disk/files.rs` hides the failure from raft-engine and
-//!    refuses all further changes, and `disk/store.rs` returns the error. The engine is then leaked, because dropping
+//!    refuses all further changes, and `disk/store.rs` returns the error. raft-engine is then leaked, because dropping
 //!    it would sync.
 //! 2. If it writes again after the disk was full, the directory cannot be opened any more. So `disk/files.rs` refuses
 //!    all writes after the first failure.

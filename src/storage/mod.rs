@@ -105,8 +105,8 @@ pub trait LogWriter: Send {
     /// written is unknown, so the node must stop.
     fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError>;
 
-    /// Updates the tail guard and purges the log, in bounded slices between writes. Returns the time until the next
-    /// call is due, or `None` if none is due before the next write.
+    /// Updates the tail guard (rule D3) and purges the log, in bounded slices between writes. Returns the time until
+    /// the next call is due, or `None` if none is due before the next write.
     fn maintain(&mut self) -> Result<Option<Duration>, StorageError>;
 
     /// Drops the writer without a final write, so that the files stay as a kill leaves them. Used if the node stops
@@ -139,8 +139,8 @@ pub struct LogFigures {
     pub found_batch: u64,
     /// The number of the last durable batch.
     pub durable_batch: u64,
-    /// How often the log has requested a compaction: because free disk space was low, or because a large group kept
-    /// old files from being deleted. The node compacts the log each time this grows.
+    /// How many times the log has requested a compaction: because free disk space was low, or because a large group
+    /// kept old files from being deleted. The node compacts the log each time this grows.
     pub shortages: u64,
     /// Free bytes on the disk at the last check.
     pub free_bytes: u64,

@@ -41,7 +41,7 @@ pub enum NetworkEvent {
     Down {
         /// The peer.
         peer: NodeId,
-        /// One sentence.
+        /// The reason, in one sentence.
         reason: String,
         /// Whether the peer has closed the connection with a Goodbye frame.
         clean: bool,
@@ -52,10 +52,10 @@ pub enum NetworkEvent {
         /// The peer.
         peer: NodeId,
     },
-    /// This machine's kernel reports that the process of a start of a peer has exited (rule L3). Unlike
-    /// [`Self::Ended`], this is certain. It can come after [`Self::Up`] for a later start of the peer.
+    /// This machine's kernel reports that a peer's process has exited (rule L3). Unlike [`Self::Ended`], this is
+    /// certain. It can come after [`Self::Up`] for a later start of the peer.
     Exited {
-        /// That start.
+        /// The start of the peer (rule S2) that ran in that process.
         start: Origin,
     },
     /// Raft messages. `from` of each is the sender; `to` is not checked.
@@ -91,7 +91,7 @@ pub enum NetworkEvent {
         from: NodeId,
         /// The group they were for.
         group: GroupId,
-        /// One sentence.
+        /// The reason, in one sentence.
         reason: String,
     },
     /// The peer's disk contains everything committed up to this index.
@@ -157,8 +157,8 @@ pub enum NetworkEvent {
         /// The connection's number.
         connection: u64,
     },
-    /// This machine's kernel reports that the process of a client has exited (rule L3). Reported at most
-    /// [`EXIT_WAIT`](super::common::process::EXIT_WAIT) after [`Self::ClientLeft`].
+    /// This machine's kernel reports that the process of a client has exited (rule L3). Reported only if the process
+    /// exits within about [`EXIT_WAIT`](super::common::process::EXIT_WAIT) after [`Self::ClientLeft`].
     ClientExited {
         /// The number of the client's connection.
         connection: u64,
@@ -171,9 +171,9 @@ pub enum NetworkEvent {
         by_us: bool,
         /// Whether this node dialled.
         dialled: bool,
-        /// For programs.
+        /// The kind of the refusal, for programs.
         code: RefusalCode,
-        /// For people.
+        /// The reason, for people.
         reason: String,
     },
 }

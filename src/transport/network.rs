@@ -161,7 +161,7 @@ impl Network {
         self.peers.figures(peer)
     }
 
-    /// How often each limit on incoming data was reached.
+    /// How many times each limit on incoming data was reached.
     pub fn limits(&self) -> &Limits {
         &self.peers.limits
     }
@@ -236,7 +236,8 @@ impl Network {
         self.peers.services.clients.redirect(&self.peers);
     }
 
-    /// Writes this round's batches without waiting. What a socket does not take, its connection's task writes later.
+    /// Writes this round's batches without waiting. If a socket does not take all bytes, its connection's task writes
+    /// the rest later.
     pub fn flush(&mut self) {
         for peer in self.touched.drain(..) {
             self.peers.flush(peer);

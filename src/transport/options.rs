@@ -74,9 +74,9 @@ pub struct NetworkOptions {
     pub client_silence_timeout: Duration,
     /// Reads the machine's clocks.
     pub now: fn() -> Now,
-    /// This node's certificates. Without them nothing is encrypted, and every connection is trusted.
+    /// This node's certificates. Without them, connections are neither encrypted nor authenticated.
     pub tls: Option<Rc<Tls>>,
-    /// Whether peers on this machine may release this node's locks when its process has exited (rule L3).
+    /// Whether peers on this machine may release this node's locks when this process has exited (rule L3).
     pub sends_mark: bool,
     /// Resolves names.
     pub resolver: Rc<dyn Resolve>,

@@ -209,7 +209,7 @@ pub(super) fn write_new(path: &Path, bytes: &[u8]) -> Result<File, StorageError>
     Ok(file)
 }
 
-/// How often, and after what pause, a node tries to lock its directory. [`is_locked`] holds the lock for some
+/// How many times, and with what pause, a node tries to lock its directory. [`is_locked`] holds the lock for some
 /// microseconds, and must not prevent a start.
 const LOCK_ATTEMPTS: u32 = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);

@@ -129,8 +129,8 @@ impl LogFiles {
         Self::with(Access::ReadWrite(guard), known, reserve)
     }
 
-    /// The files in `log`, read-only. raft-engine opens files of the same names in another directory, and reads these
-    /// instead.
+    /// The files in `log`, read-only. When raft-engine opens a file in its temporary directory, it gets the file of
+    /// that name in `log` instead.
     pub fn read_only(log: &Path, known: Guard) -> Self {
         Self::with(Access::ReadOnly(log.to_path_buf()), known, None)
     }

@@ -19,7 +19,7 @@ const CHUNK_ENTRIES: u64 = 1024;
 /// The largest byte limit of a request: raft-engine adds lengths as 32-bit numbers.
 const CHUNK_BYTES_MAX: u64 = 1 << 30;
 
-/// How often a read is attempted, if the entries' file is purged meanwhile.
+/// How many times a read is attempted, if the entries' file is purged meanwhile.
 const ATTEMPTS: u32 = 8;
 
 /// The log's reader, shared between threads.

@@ -17,7 +17,7 @@ pub(super) struct Space {
     pub needs_purge: bool,
     /// A group was compacted since the last call of [`LogWriter::maintain`](crate::storage::LogWriter::maintain).
     pub is_compacted: bool,
-    /// How often disk space was found to be low.
+    /// How many compactions the log has requested ([`LogFigures::shortages`](crate::storage::LogFigures::shortages)).
     pub shortages: u64,
     pub repeats_left: u32,
     pub free_bytes: u64,

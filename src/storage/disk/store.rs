@@ -18,8 +18,8 @@ use crate::storage::StorageError;
 pub(super) struct Store {
     /// `None` only while this is dropped.
     engine: Option<Engine<LogFiles>>,
-    /// The lock of the data directory, which the snapshot store shares: the directory stays locked until both are dropped.
-    /// `None` if the log is opened read-only.
+    /// The lock of the data directory, which the snapshot store shares: the directory stays locked until both stores
+    /// are dropped. `None` if the log is opened read-only.
     pub lock: Option<Arc<DataDirLock>>,
     log_id: u64,
     pub files: LogFiles,
@@ -41,7 +41,7 @@ impl Store {
         }
     }
 
-    /// Writes a batch. After an error, the files are frozen and the engine is never dropped.
+    /// Writes a batch. After an error, the files refuse all changes, and raft-engine is never dropped.
     pub fn write(&self, batch: &mut LogBatch, sync: bool) -> Result<(), StorageError> {
         self.change(|engine| engine.write(batch, sync).map(drop))
     }
@@ -55,7 +55,7 @@ impl Store {
         })
     }
 
-    /// Reads from the engine. If it panics, this returns an error.
+    /// Reads from raft-engine. A panic is returned as an error.
     pub fn read<T>(
         &self,
         f: impl FnOnce(&Engine<LogFiles>) -> Result<T, raft_engine::Error>,
@@ -72,8 +72,9 @@ impl Store {
         self.engine.as_ref().map(f).unwrap_or_default()
     }
 
-    /// Whether these files are on a simulated disk whose power has failed. Their engine can be dropped, because only
-    /// copies of the files are used afterwards. In a long run, leaked engines would use up all descriptors and threads.
+    /// Whether these files are on a simulated disk whose power has failed. raft-engine can then be dropped, because
+    /// only copies of the files are used afterwards. In a long run, leaked instances of raft-engine would use up all
+    /// descriptors and threads.
     #[cfg(feature = "mutants")]
     fn is_simulated(&self) -> bool {
         self.files.power().has_failed()
@@ -105,8 +106,8 @@ impl Store {
 impl Drop for Store {
     fn drop(&mut self) {
         if self.files.is_frozen() && !self.is_simulated() {
-            // Dropping the engine would sync, and panic if that fails. The lock is leaked as well: no other node of this
-            // process may write to files that the leaked engine has open.
+            // Dropping raft-engine would sync, and panic if that fails. The lock is leaked as well: no other node of
+            // this process may write to files that the leaked raft-engine has open.
             std::mem::forget(self.engine.take());
             std::mem::forget(self.lock.take());
             return;

@@ -581,7 +581,7 @@ fn defect_4_the_bounds_notice_missing_entries_by_themselves() {
     }
     writer.store.write(&mut all, true).unwrap();
     drop((writer, reader));
-    // The guard believes that the first file was purged.
+    // The guard records that the first file was purged.
     let mut guard = GuardFile::open(&dir.path().join("guard")).unwrap().unwrap();
     guard.update(|guard| guard.append_first = 2).unwrap();
     opened(dir.path());
@@ -708,7 +708,7 @@ fn defect_7_a_log_that_is_compacted_stays_small() {
     }
 }
 
-/// A group that rests is never compacted. Its entries must not keep those of others.
+/// An idle group is never compacted. Its old entries must not prevent the deletion of log files.
 #[test]
 fn defect_7_a_group_that_rests_does_not_keep_the_log() {
     let dir = tempfile::tempdir().unwrap();
@@ -726,7 +726,7 @@ fn defect_7_a_group_that_rests_does_not_keep_the_log() {
         writer.maintain().unwrap();
         largest = largest.max(writer.figures().bytes);
     }
-    // It may double before the entries of groups at rest are written again.
+    // The log may double before the entries of idle groups are written again.
     assert!(largest < 1 << 20, "{largest} bytes");
     let copy = crashed(dir.path());
     drop((writer, reader));

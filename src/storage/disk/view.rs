@@ -218,7 +218,7 @@ fn read_store(
 ) -> Result<Store, StorageError> {
     let files = LogFiles::read_only(log, known);
     cut_torn_batches(log, listing, &files)?;
-    // The directory is needed until the engine has opened the files.
+    // The directory is needed until raft-engine has opened the files.
     let dir = TemporaryDir::new(&std::env::temp_dir(), listing);
     let dir = dir.or_else(|error| also_temporary.map_or(Err(error), |parent| TemporaryDir::new(parent, listing)))?;
     let engine = open_engine(&dir.0, log, &files, LogOptions::default())?;

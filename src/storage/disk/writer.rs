@@ -236,9 +236,9 @@ impl DiskWriter {
     /// Writes the entries of these groups again, at the log's end, so that the old files can be deleted. One call
     /// writes only a little, so that no fsync waits long. It writes more while disk space is low.
     ///
-    /// Waits until the log has doubled since the last purge, unless disk space is low: if most of the log is needed,
-    /// there is little to gain. If a group is too large for one call and the log is over twice the purge threshold,
-    /// this increases [`LogFigures::shortages`], so that the node compacts the group.
+    /// Does nothing until the log has doubled since the last purge, unless disk space is low: if most of the log is
+    /// needed, there is little to gain. If a group is too large for one call and the log is over twice the purge
+    /// threshold, this increases [`LogFigures::shortages`], so that the node compacts the group.
     fn renew(&mut self, groups: &[GroupId], log_bytes: u64) -> Result<(), StorageError> {
         let is_low = self.space.is_low;
         if !is_low && log_bytes < self.purge.left_bytes.saturating_mul(2) {

@@ -252,7 +252,7 @@ fn what_is_on_its_way_is_not_removed(from: &dyn SnapshotStore, to: &dyn Snapshot
         to.receive(file.name()).unwrap().write(&bytes_of(file)[..60]).unwrap();
     }
     to.retain(&[*recorded.name()]).unwrap();
-    // The record of this one may be about to be written.
+    // The log's record of this snapshot may be about to be written.
     to.open(finished.name()).unwrap();
     // These are being written.
     taken.write_chunk(b"more").unwrap();

@@ -47,8 +47,8 @@ pub(super) const HEAD_LEN: usize = 41;
 pub(super) const PIECE_HEAD_LEN: usize = 10;
 pub(super) const MAGIC: &[u8; 8] = b"aiosnaps";
 const VERSION: u32 = 1;
-/// The format in the head of a backup with groups ([`super::backup`]). Snapshot files never get this number, so that
-/// releases without such backups refuse them as newer.
+/// The format version in the head of a backup with groups ([`super::backup`]). Snapshot files never get this number, so
+/// a release that cannot read such a backup refuses it as too new.
 pub(super) const BACKUP_VERSION: u32 = 2;
 
 /// The kind of a piece.

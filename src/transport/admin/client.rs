@@ -294,7 +294,7 @@ impl<S: Read + Write> ReadWrite for S {}
 /// A [`Line`], with or without TLS.
 struct Channel<'a> {
     stream: Box<dyn ReadWrite + 'a>,
-    /// The deadline of the line.
+    /// The deadline of the [`Line`].
     until: Rc<Cell<Instant>>,
 }
 
@@ -370,7 +370,7 @@ mod tests {
         silent.bind(&local.into()).unwrap();
         silent.listen(0).unwrap();
         let silent_at = silent.local_addr().unwrap().as_socket().unwrap();
-        // Once its backlog is full, it answers no more.
+        // Once its backlog is full, the listener ignores further connection attempts.
         let waiting: Vec<_> =
             std::iter::from_fn(|| TcpStream::connect_timeout(&silent_at, Duration::from_millis(100)).ok()).collect();
         assert!(!waiting.is_empty());

@@ -1,5 +1,4 @@
-//! Backups: an operator's tool downloads the snapshots of all groups into a file. It requests one piece after the other,
-//! over one connection.
+//! Backups: an operator's tool downloads the snapshots of all groups into a file. It requests the files piece by piece.
 //!
 //! The node keeps a snapshot's file open until the tool has it, even if it takes newer snapshots meanwhile.
 
@@ -54,8 +53,8 @@ pub struct Downloaded {
 }
 
 impl ToolCall {
-    /// Downloads a backup to `file`, which is complete and durable when this returns. The call's timeout applies to each
-    /// snapshot, and then to each piece.
+    /// Downloads a backup to `file`, which is complete and durable when this returns. The call's timeout applies
+    /// separately to the request for each snapshot and for each piece.
     ///
     /// # Errors
     /// The node sent no backup, a group cannot be saved, or the file cannot be written.
@@ -111,8 +110,8 @@ impl ToolCall {
     }
 }
 
-/// Answers request `number` of a tool with a piece of `file` from `offset` on, which `wrap` puts into an answer. Backups
-/// share the rate limit of snapshots for peers, which leaves bandwidth for all other messages.
+/// Answers request `number` of a tool with a piece of `file` from `offset` on, which `wrap` puts into an answer.
+/// Backups share the rate limit of snapshots for peers, which leaves bandwidth for all other messages.
 pub(in crate::transport) fn send_piece(
     peers: &Rc<Peers>,
     connection: u64,

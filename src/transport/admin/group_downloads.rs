@@ -1,8 +1,8 @@
 //! Downloads the groups of a backup. The tool first asks the node that has sent the first group's snapshot. It then
 //! asks the other members for the groups that this node could not send.
 //!
-//! There can be thousands of groups, and most are small. So several requests are in flight, each answer has the beginning
-//! of the file, and each file is written before the next answer is read.
+//! There can be thousands of groups, and most are small. So several requests are in flight, each answer contains the
+//! beginning of the file, and each file is written before the next answer is read.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;

@@ -153,7 +153,8 @@ impl GroupList {
 }
 
 impl ToolCall {
-    /// Requests the whole list, which may take several answers, over one connection. The call's timeout applies to each.
+    /// Requests the whole list, which may take several answers, over one connection. The call's timeout applies to each
+    /// request.
     ///
     /// # Errors
     /// A request failed.

@@ -441,7 +441,7 @@ pub struct Status {
     /// Proposals of this node that it has not applied yet.
     #[prost(uint64, tag = "18")]
     pub pending_proposals: u64,
-    /// How often this node has proposed a command again.
+    /// How many times this node has proposed a command again.
     #[prost(uint64, tag = "19")]
     pub reproposals: u64,
     /// Entries that were skipped because their command had been applied before.

@@ -53,7 +53,7 @@ pub struct Dialling {
     pub silence_timeout: Duration,
     /// The certificate files for TCP connections. They are read again for each connection.
     pub tls: Option<Files>,
-    /// Whether a node on this machine may close the client's session when its process has exited (rule L3).
+    /// Whether a node on this machine may close the client's session when the client's process has exited (rule L3).
     pub sends_mark: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What all protocols need besides frames and the handshake.
+//! Helpers that all protocols share, besides frames and the handshake.
 //!
 //! | module | what it is |
 //! |---|---|

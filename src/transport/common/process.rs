@@ -1,10 +1,10 @@
 //! Proves that the process at the other end of a connection has exited, if it ran on this machine (rule L3).
 //!
 //! A process id alone proves nothing: the process may run on another machine, or in another PID namespace, even if its
-//! connection comes from a local proxy. So during a handshake a process keeps an anonymous file open, whose name
-//! contains a random number and its PID namespace, and sends a [`ProcessMark`] in its Hello. If this node finds that
-//! file among the descriptors of that process id, it has found the process. Linux shows them only to the same user.
-//! macOS has no marks.
+//! connection comes from a local proxy. So during a handshake a process keeps an anonymous file (a memfd) open. The
+//! file's name contains the process's PID namespace, its id and a random number. The process sends a [`ProcessMark`],
+//! which describes the file, in its Hello. If this node finds the file in `/proc/ID/fd`, then that id is the sender's
+//! process. Linux normally shows that directory only to the same user. On macOS, no marks are sent or checked.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -12,24 +12,24 @@ use std::time::Duration;
 /// The first pause between two checks whether a process has exited. Each further pause is twice as long.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// How long after the end of its connection a process may take to exit. A process with much memory needs seconds.
+/// How long a node waits for a process to exit after its connection has ended. With much memory, an exit takes seconds.
 pub const EXIT_WAIT: Duration = Duration::from_secs(10);
 
-/// Where other processes of the same machine can find a process.
+/// The data by which other processes on the same machine can identify a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessMark {
     /// The id of the process, in its own PID namespace.
     pub id: u32,
-    /// Its descriptor of the anonymous file.
+    /// The process's descriptor of the anonymous file.
     pub descriptor: u32,
     /// The random number in the name of that file.
     pub nonce: u128,
 }
 
-/// The mark of this process. Other processes can find it until this is dropped.
+/// The mark of this process, with its open file. Other processes can verify the mark until this value is dropped.
 #[derive(Debug)]
 pub struct OwnMark {
-    /// What to send to them.
+    /// The mark to send in the Hello.
     pub mark: ProcessMark,
     _file: OwnedFd,
 }
@@ -41,7 +41,8 @@ pub(in crate::transport) struct LocalProcess {
 }
 
 impl OwnMark {
-    /// `None` if the system does not support it: then locks of this process last until their leases end.
+    /// Creates a mark. `None` if the system cannot: the locks of this process then outlast its exit, until their leases
+    /// end.
     pub fn new() -> Option<Self> {
         let mut random = [0; 16];
         getrandom::fill(&mut random).ok()?;
@@ -54,15 +55,16 @@ impl OwnMark {
 }
 
 impl ProcessMark {
-    /// Looks for the process on this machine. `None` also for this process itself, which cannot see its own exit.
+    /// Looks for the marked process on this machine. `None` if it is not found, or is this process, which cannot
+    /// observe its own exit.
     pub(in crate::transport) fn find(self) -> Option<LocalProcess> {
         (self.id != std::process::id() && system::is_here(self)).then_some(LocalProcess { id: self.id })
     }
 }
 
 impl LocalProcess {
-    /// Whether the process exits within [`EXIT_WAIT`]. It polls, so that no descriptor stays open for each of thousands
-    /// of clients that have disconnected.
+    /// Whether the process exits within [`EXIT_WAIT`]. This method polls, because waiting on a pidfd would keep one
+    /// descriptor open for each of possibly thousands of disconnected clients.
     pub async fn exits(self) -> bool {
         let (mut pause, mut left) = (PAUSE_MIN, EXIT_WAIT);
         while !system::has_exited(self.id) {
@@ -90,7 +92,8 @@ mod system {
 
     use super::ProcessMark;
 
-    /// The name of the file of process `id`, if that process is in the caller's PID namespace.
+    /// The name of the anonymous file of process `id`. It contains the caller's PID namespace, so the file of a process
+    /// in another namespace does not match.
     fn name(id: u32, nonce: u128) -> Option<String> {
         let namespace = read_link("/proc/self/ns/pid").ok()?;
         Some(format!("aioraft {} {id} {nonce:x}", namespace.display()))
@@ -105,11 +108,12 @@ mod system {
         found.ok().zip(name).is_some_and(|(found, name)| found == Path::new(&format!("/memfd:{name} (deleted)")))
     }
 
-    /// If the id now belongs to another process, the answer can be a wrong no, but not a wrong yes.
+    /// Whether the process has exited. If another process has reused the id, this can return `false` after the exit,
+    /// but never `true` before it.
     pub fn has_exited(id: u32) -> bool {
         let Some(id) = i32::try_from(id).ok().and_then(Pid::from_raw) else { return false };
         match pidfd_open(id, PidfdFlags::empty()) {
-            // It is readable once all threads have ended, even before the parent has waited for the process.
+            // The pidfd is readable once all threads have ended, even before the parent has waited for the process.
             Ok(process) => {
                 let mut polled = [PollFd::new(&process, PollFlags::IN)];
                 poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents().contains(PollFlags::IN)

@@ -57,7 +57,8 @@ pub(in crate::transport) fn probe(socket: &SockRef<'_>, interval: Duration) -> i
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(interval).with_retries(PROBES))
 }
 
-/// Ends a connection if sent data is not acknowledged for `limit`. Keepalive skips such connections.
+/// Ends a connection if sent data is not acknowledged for `limit`. TCP keepalive does not probe a connection with
+/// unacknowledged data.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(limit))

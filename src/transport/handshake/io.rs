@@ -37,7 +37,8 @@ pub(in crate::transport) struct Handshake {
 }
 
 impl Handshake {
-    /// Call this before answering `hello`: the other side drops its mark when it has the answer.
+    /// Looks for the other side's process on this machine. Call this before answering `hello`: after the answer, the
+    /// other side closes the file that identifies its process ([`OwnMark`]).
     pub fn new(hello: Hello, version: u8, rights: Rights) -> Self {
         Self { process: hello.process.and_then(ProcessMark::find), hello, version, rights }
     }
@@ -127,7 +128,7 @@ async fn dial_over(
     Ok(handshake)
 }
 
-/// This node's mark for one handshake. Only peers need it.
+/// The mark by which the other side can identify this process during one handshake (rule L3). Only peers need it.
 fn own_mark(peers: &Peers, role: Role) -> Option<OwnMark> {
     (peers.options.sends_mark && role == Role::Peer).then(OwnMark::new).flatten()
 }
@@ -175,7 +176,8 @@ async fn answer_over(stream: &mut MaybeTlsStream, front: &[u8], peers: &Peers) -
     let speaks_every_ms = peers.options.speaks_every_ms();
     let ours = || Hello { role, speaks_every_ms, ..gate.hello(from) };
     let check = async {
-        // The certificate is checked first: the gate must not store anything for a dialer that only claims to be a node.
+        // The certificate is checked first: the gate must not store anything for a dialer that merely claims to be a
+        // node.
         let rights = check_certificate(stream, &offer.hello, peers)?;
         let version = match role.is_tool() {
             true => check_tool(&ours(), &offer, is_local, gate)?,

@@ -94,7 +94,8 @@ pub struct Hello {
     /// The number of the last write batch in the sender's log at this start, and at earlier starts, the latest first
     /// (rule S2). Empty in older builds.
     pub found_batches: Vec<u64>,
-    /// Where to find the sender's process, if its locks may be released when that exits (rule L3).
+    /// Identifies the sender's process (rule L3). `None` if the sender's locks must not be released when the process
+    /// exits, or if its system has no marks.
     pub process: Option<ProcessMark>,
 }
 

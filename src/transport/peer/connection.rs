@@ -29,7 +29,7 @@ const READ_BYTES_MIN: usize = 64 << 10;
 /// Why a connection ends.
 #[derive(Clone, Debug)]
 pub(in crate::transport) struct ConnectionEnd {
-    /// One sentence.
+    /// The reason, in one sentence.
     pub reason: String,
     /// Whether the peer has closed the connection with a Goodbye frame.
     pub clean: bool,

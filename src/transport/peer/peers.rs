@@ -83,11 +83,11 @@ struct Peer {
     inbound: Vec<Rc<Connection>>,
     /// The last start of the peer that was connected.
     start: Option<PeerStart>,
-    /// That start with its process, if it runs on this machine and is still connected.
+    /// That start and its process, if the peer is still connected and its process was found on this machine (rule L3).
     local: Option<(Origin, LocalProcess)>,
     /// The number of the [`Self::route`] that was last reported to the driver.
     reported: Option<u64>,
-    /// How often the peer became connected.
+    /// How many times the peer became connected.
     connects: u64,
     traffic: Rc<Traffic>,
     batch: FrameBatch,
@@ -333,7 +333,7 @@ impl Peers {
         }
     }
 
-    /// Reports `event` if the process, whose connection has ended, exits soon.
+    /// Reports `event` if `process` exits soon ([`LocalProcess::exits`]). Called when its connection has ended.
     pub fn report_exit(&self, process: LocalProcess, event: NetworkEvent) {
         let events = self.events.clone();
         self.tasks.spawn(async move {

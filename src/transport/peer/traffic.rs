@@ -40,7 +40,7 @@ impl Traffic {
 /// Figures about the connections to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerTraffic {
-    /// How often the peer became connected.
+    /// How many times the peer became connected.
     pub connections: u64,
     /// Bytes sent to it.
     pub sent_bytes: u64,

@@ -52,7 +52,7 @@ use crate::transport::snapshots::frames::{Announced, PIECE_BYTES_MAX};
 use crate::transport::tls::stream::MaybeTlsStream;
 
 /// The rate limit allows at least this many pieces per second: with a low limit the pieces are smaller, so that the
-/// receiver does not take the sender for silent.
+/// receiver's silence timeout does not expire between two of them.
 const PIECES_PER_S_MIN: u64 = 16;
 
 /// How many snapshots of groups besides the first one are sent to one peer at a time. A receiver accepts a few

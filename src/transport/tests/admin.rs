@@ -211,7 +211,8 @@ fn no_more_requests_are_read_than_may_be_in_flight() {
         }
         let (connection, _) = node.asked().await;
         assert_eq!(node.asked().await.1.number, 2);
-        // Whatever the first tool still had to say would have come before the end of a second tool's exchange.
+        // If the node read more requests of the first tool, they would arrive during these exchanges with a second
+        // tool.
         for number in 5..8 {
             other.write(&request(number)).await;
             let (connection, request) = node.asked().await;
@@ -254,7 +255,7 @@ fn of_many_tools_an_idle_one_makes_room_and_else_the_next_is_refused() {
         let mut second = ByHand::tool(&node).await;
         second.write(&request(1)).await;
         let (of_second, _) = node.asked().await;
-        // The first waits for nothing.
+        // The first tool has no pending request, so it is disconnected to make room.
         let mut third = ByHand::tool(&node).await;
         third.write(&request(2)).await;
         let (of_third, _) = node.asked().await;
@@ -286,7 +287,8 @@ fn a_tool_that_asks_nothing_is_cut_off_and_one_that_waits_is_not() {
         slow.write(&request(2)[..10]).await;
         assert_eq!(silent.ended().await, b"");
         assert_eq!(slow.ended().await, b"");
-        // Both were cut off after the first one's time was up for the first time.
+        // By now `admin_idle` has also passed for the first tool. It is still connected, because its request is
+        // pending.
         node.network.answer(connection, &answer(1));
         assert_eq!(waiting.response().await, answer(1));
         assert_eq!(waiting.ended().await, b"");
@@ -332,7 +334,7 @@ fn the_client_receives_answers_and_problems() {
         assert_eq!(asked, Some(AdminAsk::Status(())));
         assert!(timeout_ms <= 20_000 && timeout_ms > 10_000, "{timeout_ms}");
         let status = Answer::Status(Box::new(Status { id: 1, cluster: "test".into(), ..Status::default() }));
-        // An answer to another request is none.
+        // An answer with another request's number does not end the call.
         node.network.answer(connection, &answer(number + 1));
         node.network.answer(connection, &Response { number, answer: Some(status.clone()) });
         assert_eq!(joined(asking).await, Ok(status));

@@ -35,7 +35,7 @@ fn snapshot(group: GroupId) -> Arc<dyn SnapshotFile> {
     writer.finish().unwrap()
 }
 
-/// A node's answer to a request that has no other one.
+/// A node's default answer to a request.
 fn usual(ask: &AdminAsk, members: &[String]) -> Answer {
     let piece = |group, offset| snapshot(group).read_at(offset, 100 << 10).unwrap();
     match ask {
@@ -57,8 +57,8 @@ fn refused(kind: ProblemKind, reason: &str) -> Option<Answer> {
     Some(Answer::Problem(Problem::new(kind, reason)))
 }
 
-/// Downloads a backup from the first node, of which the second one is a member. `special` returns answers that are not
-/// the usual ones, by the number of the node.
+/// Downloads a backup from the first of two nodes of a cluster. `special` gets a node's id and a request, and can
+/// replace the default answer.
 async fn download(
     file: &Path,
     scope: Scope,

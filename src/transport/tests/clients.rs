@@ -180,7 +180,7 @@ fn a_call_that_was_forgotten_is_not_answered() {
     });
 }
 
-/// A stream wakes only the last one that has found it full.
+/// A full stream keeps only the waker of the last write attempt.
 #[test]
 fn long_answers_arrive_without_a_pause_although_more_follow() {
     run(async {
@@ -195,7 +195,7 @@ fn long_answers_arrive_without_a_pause_although_more_follow() {
                 tokio::task::yield_now().await;
             }
         }
-        // It sends nothing, which would wake the node.
+        // The client sends nothing, because that would wake the node.
         for _ in [1, 2] {
             while client.0.next_frame(1 << 24).unwrap().is_none() {
                 soon("an answer", poll_fn(|context| client.0.poll_read(context))).await.unwrap();

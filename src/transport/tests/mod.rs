@@ -524,7 +524,7 @@ fn a_dialer_can_refuse_a_welcome_with_a_reason() {
         assert_eq!(one.refused().await, (2, true, RefusalCode::NotAMember, reason.clone()));
         assert_eq!(two.refused().await, (1, false, RefusalCode::NotAMember, reason.clone()));
         assert!(!two.seen.iter().any(|event| matches!(event, NetworkEvent::Up { .. })), "it was never let in");
-        // Admitted later, it connects without a change on its side.
+        // Once node 1 admits node 2, they connect without a change on node 2.
         one.gate.refused.borrow_mut().clear();
         one.up(2).await;
     });
@@ -538,7 +538,7 @@ fn a_refusal_is_logged_once_in_a_while_on_both_sides_with_peer_and_reason() {
         let (mut one, two) = (Start::new(1).node(), Start { cluster: "other", ..Start::new(2) }.node());
         one.network.set_peer(2, &two.address());
         one.refused().await;
-        // It continues to dial, and is refused each time.
+        // Node 1 continues to dial, and is refused each time.
         soon("more refusals", async {
             while two.gate.asked.get() < 5 {
                 tokio::task::yield_now().await;
@@ -560,7 +560,7 @@ fn foreign_dialers_neither_fill_the_log_nor_hide_lines_about_peers() {
     run(async {
         let mut one = Start::new(1).node();
         for number in 0..200 {
-            // Each sends another reason.
+            // Each dialer is refused with a different text.
             let mut dialer = ByHand::connect(&one).await;
             let foreign = Hello { cluster: format!("of {number}"), ..hello(2, 1, 1) };
             dialer.0.write_all(&encode_offer(FrameKind::Hello, &HandshakeOffer::new(foreign)).unwrap()).await.unwrap();
@@ -756,7 +756,7 @@ fn dialers_at_one_address_do_not_crowd_out_those_at_another() {
         for dropped in &mut crowd[..46] {
             dropped.ended().await;
         }
-        // The limit on all is reached: the address with most of them loses one.
+        // The total limit is reached: the address with the most pending handshakes loses one.
         let mut others = [connect("127.0.0.4").await, connect("127.0.0.5").await];
         crowd[46].ended().await;
         let mut byte = [0];

@@ -399,7 +399,7 @@ fn a_snapshot_that_is_not_wanted_is_refused_with_the_reason() {
     });
 }
 
-/// The engine sends it again as soon as it knows the outcome: many times a second, while the disk is full.
+/// The engine sends a snapshot again as soon as it knows the outcome: many times a second, while the disk is full.
 #[test]
 fn a_snapshot_that_cannot_be_stored_is_sent_again_after_a_pause_only() {
     run(async {
@@ -493,7 +493,7 @@ fn a_snapshot_that_does_not_get_on_is_given_up_with_what_was_in_its_way() {
         one.send_file(2, &file);
         let _silent = ByHand::answer(&listener, Role::Snapshot, Role::Snapshot).await;
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("500ms")));
-        // No address of this node is known.
+        // No address of node 9 is known.
         one.send_file(9, &file);
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("no address of node 9")));
         assert!(one.more_about_snapshots().is_empty());
@@ -505,7 +505,7 @@ fn a_connection_that_hangs_is_replaced_by_another_one() {
     run(async {
         let (mut start, mut other) = (quick(1), quick(2));
         start.options.silence_timeout = Duration::from_millis(200);
-        // The receiver does not detect this.
+        // Only the sender detects the stalled connection.
         other.options.silence_timeout = DEADLINE * 3;
         let (mut one, mut two, mishaps) = through_proxy(start, other).await;
         let file = TestFile::of(70, 500);
@@ -739,7 +739,7 @@ fn a_silent_or_slow_sender_is_dropped() {
         let mut idle = ByHand::begin(&one, 2, &name).await;
         assert_eq!(idle.offset().await, 0);
         assert!(idle.ended().await.is_empty());
-        // Single bytes are no whole frame.
+        // A frame that arrives byte by byte does not extend the timeout.
         let mut slow = ByHand::begin(&one, 2, &name).await;
         assert_eq!(slow.offset().await, 0);
         let frame = encode_data(1, 0, &[1; 100]).unwrap();
@@ -866,7 +866,7 @@ fn a_receiver_that_breaks_the_protocol_does_no_harm() {
             assert_eq!(decode_begin(1, &body).unwrap().name, *file.name());
             answered.send_frame(&bytes).await;
             answered.ended().await;
-            // The next one is not answered.
+            // The sender's next connection gets no answer.
             let (_, _, outcome) = one.sent().await;
             let reason = outcome.err().unwrap();
             assert!(reason.contains("500ms") && reason.contains(expected), "{reason} instead of {expected}");

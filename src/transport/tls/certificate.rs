@@ -21,7 +21,7 @@ pub struct Rights {
     pub read: bool,
     /// Write, as a client.
     pub write: bool,
-    /// Send commands, as an operator.
+    /// Send the requests of operators' tools.
     pub admin: bool,
 }
 

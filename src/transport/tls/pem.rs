@@ -1,5 +1,5 @@
-//! Reads PEM files as they occur in practice: in one line, with escaped line breaks, comments or old labels, indented, or
-//! in another system's encoding.
+//! Reads PEM files as they occur in practice: on one line, with escaped line breaks, comments or old labels, indented,
+//! or in another system's encoding.
 //!
 //! No error message contains any part of a file, because that could be a private key.
 

@@ -427,8 +427,8 @@ pub struct Rejected {
     pub advice: RetryAdvice,
 }
 
-/// The numbers of a Rejected frame may be followed by this value with a [`RetryAdvice`] in its last byte. No proposal
-/// has such a number, so older builds ignore it.
+/// The numbers of a Rejected frame may be followed by this value with a [`RetryAdvice`] in its least significant byte.
+/// No proposal has such a number, so older builds ignore it.
 const RETRY_ADVICE: u64 = u64::MAX << 8;
 
 fn retry_advice_byte(advice: RetryAdvice) -> Option<u8> {

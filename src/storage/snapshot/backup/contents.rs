@@ -1,7 +1,7 @@
 //! The end of a backup with groups: the names of its snapshot files, in their order.
 //!
-//! It is a Protobuf message, followed by its length (8 bytes) and the CRC-32 of both (4 bytes), little-endian. So a reader
-//! finds it from the end of the file, and notices if the file is truncated.
+//! The list is a Protobuf message, followed by its length (8 bytes) and the CRC-32 of both (4 bytes), little-endian. So
+//! a reader finds it from the end of the file, and notices if the file is truncated.
 
 use crc32fast::Hasher;
 use prost::Message;
@@ -10,7 +10,7 @@ use crate::ids::GroupId;
 use crate::storage::snapshot::folder::Blob;
 use crate::storage::snapshot::SnapshotName;
 
-/// The length of what follows the message: its length and the CRC-32.
+/// The size of the footer after the message: the message's length and the CRC-32.
 const FOOTER_LEN: usize = 12;
 
 /// The maximum length of the message. With as many groups as a cluster can have, it needs less than a tenth of this.
@@ -55,7 +55,8 @@ impl BackupContents {
         bytes
     }
 
-    /// Reads [`Self::encode_end`] from the end of a file; `None` if it is not there, or does not match the file's length.
+    /// Decodes the output of [`Self::encode_end`] at the end of a file; `None` if it is not there, or does not match
+    /// the file's length.
     pub fn read_end(file: &dyn Blob) -> std::io::Result<Option<Self>> {
         let whole = file.len()?;
         let Some(footer_at) = whole.checked_sub(FOOTER_LEN as u64) else { return Ok(None) };

@@ -14,7 +14,7 @@ pub(super) struct Section {
     pub begin: u64,
     /// Its length; `u64::MAX` while it is being written.
     pub bytes: u64,
-    /// What to read at its beginning instead of the bytes in the file.
+    /// Bytes that reads return in place of the section's first bytes: the original head of the first snapshot file.
     pub front: Vec<u8>,
 }
 

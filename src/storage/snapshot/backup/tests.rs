@@ -74,7 +74,7 @@ fn a_backup_with_groups_has_the_files_of_all_and_a_format_of_its_own() {
     assert_eq!(opened.open_group(1).unwrap().unwrap().name(), &groups[1].0);
     assert!(opened.open_group(2).is_none());
     assert_eq!(chunks(opened.first), [b"one".to_vec(), vec![], b"three".to_vec()]);
-    // What releases say that know snapshots alone: their parser stops at the head.
+    // A release that reads only plain snapshot files refuses the backup: its parser stops at the head.
     let mut parser = crate::storage::snapshot::format::Parser::default();
     let newer = parser.feed(&mut bytes.as_slice()).unwrap_err();
     let error = BackupError::from(newer.of_file(&file)).to_string();

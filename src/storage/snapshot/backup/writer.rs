@@ -65,8 +65,8 @@ impl BackupWriter {
         Ok(FileWriter { backup: self, receiver })
     }
 
-    /// Completes the backup. It is durable and at its path when this returns. Without groups it is the unchanged file of
-    /// the first group's snapshot.
+    /// Completes the backup. It is durable and at its path when this returns. Without groups, it is the unchanged file
+    /// of the first group's snapshot.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -84,7 +84,7 @@ impl BackupWriter {
         Ok(written)
     }
 
-    /// Writes what only backups with groups have: the contents, and the format in the head.
+    /// Writes the parts that only a backup with groups has: the list of its files, and its format version in the head.
     fn write_contents(&self, Missing { removed, without_copy }: Missing) -> io::Result<Written> {
         let mut former = [0; HEAD_LEN];
         read_exact(self.part.as_ref(), &mut former, 0)?;
@@ -195,7 +195,8 @@ impl Blob for PartFile {
     }
 }
 
-/// A directory for [`Store`], in which a section of the backup is the only file. The backup gets its name later.
+/// A directory for [`Store`], in which a section of the backup is the only file. Renaming does nothing:
+/// [`BackupWriter::finish`] renames the whole backup.
 struct SectionFolder {
     part: PathBuf,
     section: Arc<Section>,

@@ -238,12 +238,12 @@ fn a_snapshot_that_does_not_fit_on_the_disk_is_not_begun() {
     receive_half();
     assert!(store.receive(sent.name()).unwrap().offset() > 0);
 
-    // A part that is damaged takes no space from the whole.
+    // A damaged partial file does not count against the free space.
     folder.open(&FileName::Received(*sent.name()).to_string()).unwrap().write_at(&[0], 0).unwrap();
     assert_eq!(store.receive(sent.name()).unwrap().offset(), 0);
     receive_half();
 
-    // The peer has a newer one now: the part of the last one makes room for it.
+    // The peer now sends a newer snapshot: the partial file of the older one is removed to make room.
     let newer = write(&elsewhere, &head(10, Form::Chunks), &chunks(&LENGTHS));
     assert_eq!(newer.name().bytes, sent.name().bytes);
     try_receive(&store, newer.name(), &bytes_of(&newer)).unwrap();

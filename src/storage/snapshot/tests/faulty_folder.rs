@@ -75,7 +75,7 @@ impl Change {
 }
 
 impl FaultyFolder {
-    /// Limits the disk to this size. Only the check of the free space knows it: writes succeed.
+    /// Limits the disk to this size. The limit affects only the reported free space: writes still succeed.
     pub fn limit(&self, disk_bytes: u64) {
         self.0.lock().disk_bytes = disk_bytes;
     }
