@@ -125,13 +125,13 @@ pub struct Calls {
     pub proposals: Proposals,
     /// Reads, until a ReadIndex round answers them.
     pub reads: Reads,
-    /// Calls for a snapshot of this entry or a later one.
+    /// Calls for a snapshot, each with the lowest index that the snapshot may have.
     pub snapshots: WaitingCalls<u64>,
     /// Calls to transfer leadership.
     pub transfers: WaitingCalls<()>,
     /// Changes of the members, until their joint configuration is left.
     pub changes: WaitingCalls<JointChange>,
-    /// Calls whose outcome is known, until the application has applied this entry.
+    /// Calls whose outcome is known, each with the index that the application must apply before the call ends.
     pub application: WaitingCalls<u64>,
     /// Calls that wait for locks. Their callers check the deadlines.
     pub watches: Watches,

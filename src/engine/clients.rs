@@ -37,7 +37,8 @@ pub enum SessionAction {
     },
     /// Close a session, and end its claims.
     Close {
-        /// The session; or a node whose process has exited, which has only claims.
+        /// The client's session, or the id of a node whose process has exited (rule L3). A node has no client session,
+        /// so only its claims end.
         client: NodeId,
     },
 }

@@ -28,7 +28,8 @@ pub type ClaimId = u64;
 /// M4). So it also grows if an index is used again after a recovery, and it fits a signed 64-bit column.
 const INDEX_BITS: u32 = 48;
 
-/// In an idle cluster, ticks are remembered for up to this much longer, so that one entry is enough to drop many.
+/// How long an idle cluster may keep a timer's last tick after the tick has expired. With this delay, the leader
+/// appends one entry to drop many ticks, not one for each.
 const FORGETS_LATE_NS: u64 = 60_000_000_000;
 
 /// A command about locks and timers.
@@ -81,7 +82,7 @@ pub enum CoordinationAction {
 pub struct Tick {
     /// The time at which it was due.
     pub at_ns: u64,
-    /// Fencing token of the run, also if another holder takes it over.
+    /// Fencing token for the tick's work. It stays the same if another holder takes the work over.
     pub token: u64,
     /// Its work is done.
     pub is_done: bool,
@@ -205,7 +206,7 @@ struct WaitingClaim {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Owner {
     boot: u64,
-    /// Replicated time of its last command or renewal.
+    /// Replicated time at which it last made a claim or renewed its claims.
     renewed_ns: u64,
     claims: BTreeMap<ClaimId, Claim>,
     /// Claims by their time to live.
@@ -293,7 +294,7 @@ impl Coordination {
         changes.events
     }
 
-    /// Ends all claims of `owner`, which will not return.
+    /// Ends all claims of `owner`: a client whose session has ended, or a node whose process has exited.
     pub fn leave(&mut self, position: LogPosition, owner: NodeId) -> Vec<CoordinationEvent> {
         let mut changes = Changes::default();
         // Expired claims end first, so that none of them becomes a holder with this entry's token (rule M4).
@@ -336,7 +337,8 @@ impl Coordination {
                 let ClaimAnswer::Holds(token) = self.answer_now(owner, claim) else { return ClaimAnswer::Lapsed };
                 let name = self.owners.get(&owner).and_then(|owner| owner.claims.get(&claim)).map(|claim| &claim.name);
                 let tick = name.and_then(|name| self.names.get(name)?.tick).unwrap_or_default();
-                // Only the holder claims ticks, so a tick that is newer than its lock is its own.
+                // Only the holder claims ticks. So if the tick's token is higher than the holder's, this holder has
+                // claimed the tick.
                 ClaimAnswer::Tick { tick, now_ns, is_claimed: tick.at_ns == at_ns && tick.token > token }
             }
             CoordinationAction::Release { .. } | CoordinationAction::Renew | CoordinationAction::FinishTick { .. } => {

@@ -81,7 +81,7 @@ struct Peers {
     pub forwarded: Vec<Command>,
     /// Members that have left all other groups.
     pub departed: BTreeSet<NodeId>,
-    /// The last start of each peer whose process is known to have exited.
+    /// Starts of peers whose processes have exited (rule L3). Only the last report about each peer is kept.
     pub exited: Vec<Origin>,
 }
 
@@ -228,7 +228,7 @@ impl Engine {
             let persist = Persist { number, entries, hard_state, truncated, snapshot, sync: true };
             self.effects.push(Effect::Persist(persist));
         }
-        // After the write of the snapshot (rule G5).
+        // Groups that an installed snapshot changes are reported after the effect that writes the snapshot (rule G5).
         changed_groups.into_iter().for_each(|groups| self.groups_changed(groups));
         for state in read_states {
             let readers = self.calls.reads.answered(&state.request_ctx);
@@ -238,8 +238,8 @@ impl Engine {
         self.apply(committed)?;
         if self.membership().version != version {
             self.writes.members = Some(number);
-            // An earlier change may have become durable in this poll. The node would handle that effect with the
-            // members as they are now, which are not durable.
+            // Drop the effect of an earlier change that has become durable in this poll. To handle that effect, the
+            // node would read the current members, which are not durable yet.
             self.effects.retain(|effect| !matches!(effect, Effect::Membership));
         }
         Ok(())

@@ -366,7 +366,8 @@ impl Formation {
     /// Checks a peer against the members of this formed node.
     fn check_peer(&self, peer: NodeId, report: &Report) -> Result<(), Mismatch> {
         let ours = &self.membership;
-        // A peer that was never a member, and does not know itself as one, may be a new member with an old log.
+        // A peer that knows of fewer recoveries is superseded only if it was a member. Otherwise it may be a new member
+        // that has yet to catch up.
         let superseded = report.membership.as_ref().is_some_and(|theirs| {
             let had_a_part = theirs.members.contains_key(&peer) || ours.retired.contains(peer);
             theirs.recoveries() < ours.recoveries() && had_a_part

@@ -1,5 +1,5 @@
-//! The table of groups: which Raft groups there are besides the first one, and on which members. It is part of the first
-//! group's replicated state, so all nodes agree on it, and a group is created and removed exactly once.
+//! The table of groups: which Raft groups there are besides the first one, and on which members. It is part of the
+//! first group's replicated state, so all nodes agree on it, and a group is created and removed exactly once.
 //!
 //! The *hosts* of a group are the members that, according to the table, should have a replica of it.
 

@@ -23,7 +23,7 @@ pub struct LeaderState {
     pub broadcast: CommitBroadcast,
     /// The last index of the newest appended batch that contains a command about groups.
     pub last_group_index: u64,
-    /// Starts of peers that have exited, and whose claims this leader has ended.
+    /// Exited starts of peers for which this leader has appended the command that ends their claims (rule L3).
     pub released: Vec<Origin>,
 }
 

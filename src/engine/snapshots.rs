@@ -49,9 +49,9 @@ pub struct Snapshots {
     under_way: Option<(u64, ConfState)>,
     /// The snapshot that is being taken will not be used.
     is_void: bool,
-    /// Index of the last snapshot, and bytes that were applied until then.
+    /// Index of the last snapshot, and the bytes of all commands that were applied until then.
     since: (u64, u64),
-    /// The index and bytes of earlier snapshots, oldest first. The trail begins at one of them.
+    /// The same pairs for earlier snapshots, oldest first. A trail that is limited by bytes begins at one of them.
     earlier: VecDeque<(u64, u64)>,
     /// A snapshot is due however little the log has grown: a follower needs a newer one, or the last one has failed or
     /// was void.

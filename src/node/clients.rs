@@ -138,7 +138,7 @@ enum ClientCall {
         connection: u64,
         session: NodeId,
     },
-    /// `begun_ns` is the time of arrival; `None` for commands about locks, which are not measured.
+    /// `begun_ns` is the time of arrival; `None` for commands about locks or groups, which are not measured.
     Propose {
         connection: u64,
         client: NodeId,
@@ -173,7 +173,7 @@ impl ClientCall {
 #[derive(Debug)]
 struct WaitingCall {
     call: ClientCall,
-    /// The result, if the call was a command about locks.
+    /// The engine's answer, if the call was about locks or groups.
     answer: Option<coordination::ClaimAnswer>,
 }
 
@@ -264,7 +264,7 @@ impl HostedClients {
     }
 
     /// A client has disconnected. Its commands and its session continue, since it may connect again. Returns the
-    /// session, if it is the client's own.
+    /// session, if this client may close it.
     pub(super) fn left(&mut self, context: &mut ClientContext<'_>, connection: u64) -> Option<NodeId> {
         self.forget_calls(context, |call| call.connection() == connection);
         self.connected.remove(&connection)?.own_session()

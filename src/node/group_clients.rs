@@ -1,5 +1,6 @@
 //! Clients of groups besides the first one. A client names its group when it opens its session there, and waits until
-//! this node's application uses the group.
+//! this node's application uses the group. In every group, this module also closes the session of a client whose
+//! process has exited (rule L3).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -85,7 +86,7 @@ impl Node {
         let group = self.hosting.group_clients.groups.remove(&connection).unwrap_or(self.replica.group);
         let session = self.with_clients(group, routes, |clients, context| clients.left(context, connection)).flatten();
         let (departed, at) = (&mut self.hosting.group_clients.departed, self.now.up);
-        // Twice the wait, because the network's timers can be late.
+        // The transport reports an exit within `EXIT_WAIT`. Its timers can be late, so clients are kept twice as long.
         departed.drain(..departed.partition_point(|it| it.at + 2 * EXIT_WAIT < at));
         departed.extend(session.map(|session| Departed { connection, group, session, at }));
     }

@@ -50,7 +50,8 @@ const SPREAD_EVERY: Duration = Duration::from_secs(10);
 /// least this many shares, and each group gets one.
 const SHARES_MIN: usize = 16;
 
-/// When disk space is low, a group's log is compacted if it has this many entries or bytes.
+/// When disk space is low, a group's log is compacted if it has this many entries, or if the group has applied
+/// `LONG_LOG_BYTES` of commands since the node's start.
 const LONG_LOG: u64 = 1000;
 const LONG_LOG_BYTES: u64 = 4 << 20;
 
@@ -310,8 +311,8 @@ impl GroupReplica {
         }
     }
 
-    /// The replica has moved: like [`Self::end_calls`], but the application's calls end when its group is closed, with
-    /// that reason.
+    /// The replica has moved to another member: ends the calls of this node itself and of operators' tools. The
+    /// application's calls end when its group is closed, with the move as the reason.
     fn leave(&mut self, outputs: &mut VecDeque<Output>) {
         for effect in self.replica.engine.close() {
             if effect.caller().is_none_or(|token| token == OWN || is_of_tool(token)) {

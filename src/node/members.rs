@@ -209,8 +209,8 @@ impl Node {
         self.now.clock.boottime_ns.saturating_add(OWN_CHANGE.as_nanos() as u64)
     }
 
-    /// Any lock command of this start frees the locks of an earlier start. That start's process has ended: otherwise
-    /// this process could not open the data directory.
+    /// Proposes a renewal, because any lock command of this start frees the locks of an earlier start. That start has
+    /// ended: otherwise this process could not open the data directory.
     fn free_claims_of_earlier_start(&mut self) {
         self.changes.own += 1;
         let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());

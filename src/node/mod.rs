@@ -107,7 +107,8 @@ pub struct NodeSettings {
     pub session_ttl_min: Duration,
     /// [`LOAD_WARM_UP`], or less in the simulator, in which few processes live that long.
     pub load_warm_up: Duration,
-    /// Whether the process that ran this node's last start has ended, and with it any work under that start's locks.
+    /// Whether this process runs the node for the first time. The node then assumes that all work under the locks of
+    /// its earlier starts has ended, and frees these locks.
     pub is_new_process: bool,
 }
 

@@ -180,9 +180,9 @@ impl Replica {
                 let reason = "a group has the members of its cluster: change those".to_owned();
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }
-            // `Node` handles answers to clients, and the end of the application. The driver handles the opening of
-            // groups and differences between replicas, since it keeps the ports and the status. Only clients need
-            // `Follow`: a node always has its own application's applied index.
+            // `Node` handles answers to clients, and the end of the application. The driver handles `OpenGroup` and
+            // `Differs`, since it keeps the applications' queues and the status. Only clients need `Follow`: a node
+            // always has its own application's applied index.
             Request::ApplicationAnswers(_)
             | Request::OfferGroups { .. }
             | Request::Client(_)

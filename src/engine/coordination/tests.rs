@@ -193,7 +193,7 @@ fn ticks_of_an_unused_timer_are_forgotten_at_their_time_and_not_before() {
     log.position.timestamp_ns = 1019;
     log.table.pass(log.position);
     assert!(!log.table.is_empty());
-    // Who uses it again goes on behind the last tick, and it lives on.
+    // A new holder continues after the last tick, and the tick no longer expires.
     log.acquire(2, 1, 1);
     log.at(1090).act(2, 1, CoordinationAction::Renew);
     let ClaimAnswer::Tick { tick: last, .. } = log.act(2, 1, tick(0)) else { panic!("it holds") };
@@ -234,7 +234,7 @@ fn m4_a_token_after_a_recovery_is_greater_than_any_before() {
     log.position.index = 1_000_000;
     let ClaimAnswer::Holds(before) = log.acquire(1, 1, 1) else { panic!("it is free") };
     log.release(1, 1);
-    // What the log has lost is written anew.
+    // After a recovery, the indexes of lost entries are used again.
     log.position = LogPosition { index: 10, recoveries: 1, ..log.position };
     let ClaimAnswer::Holds(after) = log.acquire(2, 1, 1) else { panic!("it is free") };
     assert!(after > before && after < 1 << 63);
@@ -258,7 +258,7 @@ fn what_another_build_wrote_is_no_action() {
     assert_eq!(CoordinationAction::decode(&no_permits.encode()), None);
 }
 
-/// Builds without notes pass them over, so that replicas of both hold, grant and tick alike.
+/// Older builds ignore the note of a claim. Replicas of older and newer builds must still make the same decisions.
 #[test]
 fn replicas_that_pass_over_what_was_added_decide_alike() {
     let note = [&[0x52, 3][..], b"why"].concat();
@@ -268,7 +268,8 @@ fn replicas_that_pass_over_what_was_added_decide_alike() {
         CoordinationAction::Acquire { claim: 1, name: "a".into(), permits: 1, ttl_ns: TTL, note: String::new() }
             .encode();
     assert_eq!(noted, [plain.clone(), note].concat(), "the older fields come first, as they were");
-    // An older build takes any of these: none may be a fault here. Cut off, of another type, and no UTF-8.
+    // An older build ignores these invalid fields, so this build must too: a note that is not UTF-8, and two fields of
+    // the wrong type.
     for addition in [&[0x52, 2, 0xff, 0xfe][..], &[0x50, 7], &[0x4a, 1, 0]] {
         let action = CoordinationAction::decode(&[plain.as_slice(), addition].concat());
         assert_eq!(action, CoordinationAction::decode(&plain), "{addition:?}");
@@ -311,8 +312,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    /// For any actions: never more holders than the least of them allows, tokens that grow, no claim left behind in a
-    /// line that could move, and a replica that goes on from a snapshot is the same.
+    /// After any actions: a name has no more holders than its latest holder permits, tokens grow, the first waiting
+    /// claim has no room to hold, and a snapshot restores the same state.
     #[test]
     fn holders_tokens_and_snapshots_are_sound(steps in steps()) {
         let mut log = Log::default();

@@ -1,5 +1,5 @@
-//! Locks, timers, clients' sessions and groups (rules L1 to L3), and the entries that advance replicated time in an idle
-//! cluster.
+//! Locks, timers, clients' sessions and groups (rules L1 to L3), and the entries that advance replicated time in an
+//! idle cluster.
 
 use super::Engine;
 use crate::engine::applier::Origin;
@@ -21,7 +21,8 @@ use crate::mutants::{self, Mutant};
 /// only advances replicated time.
 const OVERDUE_PAUSE_NS: u64 = 1_000_000;
 
-/// The number of the command that a leader appends in the name of an exited start. No start counts that far.
+/// The sequence number of the command that [`Engine::release_exited`] appends for a peer. The peer's own commands never
+/// reach this number.
 const LAST_NUMBER: u64 = 1 << 62;
 
 impl Engine {
@@ -159,15 +160,16 @@ impl Engine {
         self.coordination().boot_of(self.id).is_some_and(|boot| boot < self.settings.boot)
     }
 
-    /// The process of this start of a peer has exited. Whenever this node leads, it ends that start's claims (rule L3).
+    /// Records that the process which ran `start` of a peer has exited. If this node leads, now or later, it ends the
+    /// claims of that start (rule L3).
     pub fn handle_exited(&mut self, start: Origin) {
         self.peers.exited.retain(|other| other.id != start.id);
         self.peers.exited.push(start);
     }
 
-    /// Ends the claims of starts that have exited, with a last command in their name. Replicas skip it if a later start
-    /// of that node has a command in the log (rule S1), so it cannot end the claims of a running process. Older builds
-    /// apply it in the same way.
+    /// Ends the claims of peers whose processes have exited. For each, the leader appends a `Close` command whose
+    /// header names the exited start as its origin. Replicas skip the command if they have applied one from a later
+    /// start of that peer (rule S2), so it cannot end the later start's claims. Older builds apply it in the same way.
     pub(super) fn release_exited(&mut self, leading: &mut LeaderState, now: Now) {
         for mut start in self.peers.exited.clone() {
             if mutants::on(Mutant::ReleaseForAnyStart) {
@@ -179,7 +181,7 @@ impl Engine {
             let mut command = Command::of(CommandKind::Client, &SessionAction::Close { client: start.id }.encode());
             command.set_origin(start.id, start.boot, LAST_NUMBER);
             command.set_nonce(start.nonce);
-            // Commands of that start that are still on their way are skipped from here on.
+            // With this floor, replicas skip all commands of the exited start that reach the log after this one.
             command.set_floor(LAST_NUMBER);
             if self.append(leading, vec![command], now) {
                 leading.released.retain(|other| other.id != start.id);
@@ -190,8 +192,9 @@ impl Engine {
 
     /// Ends everything that expires at the entry at `index`.
     ///
-    /// This can follow the entry's command without giving two holders its token (rule M4): a client's claims live no
-    /// longer than its session, so the command has not granted a claim whose session ends here.
+    /// This runs after the entry's command, and still two successive holders cannot get the entry's fencing token (rule
+    /// M4). A client's claims live no longer than its session, so the command has not granted a claim whose session
+    /// ends here.
     pub(super) fn lapse(&mut self, index: u64) {
         let events = self.applier.lapse(index);
         self.answer_watches(&events);

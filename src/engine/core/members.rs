@@ -165,8 +165,8 @@ impl Engine {
             self.reject(too_long, &reason, RetryAdvice::Later);
         }
         let raft = &self.raw.raft;
-        // A settled leader has applied every change in its log, so a plan that is valid now is valid where it is
-        // appended.
+        // The leader waits until it has applied every change in its log. Then a plan that is valid now is also valid at
+        // the index where the change is appended.
         let is_settled = !raft.has_pending_conf() && raft.commit_to_current_term();
         if !is_settled || self.writes.snapshot.is_some() || raft.lead_transferee.is_some() {
             return;
@@ -378,7 +378,7 @@ impl Engine {
         let mut conf = self.conf_state();
         if !plan.singles.is_empty() {
             let change = count_learners_votes(plan.conf_change(Vec::new()));
-            // The plan has made the same checks.
+            // raft-rs should accept the change: `Membership::plan` has made the same checks.
             conf = self.raw.apply_conf_change(&change).map_err(|error| error.to_string())?;
         }
         let moved = self.applier.settle_members(Some(plan), &conf, index);

@@ -34,7 +34,8 @@ impl Engine {
             return false;
         }
         if self.raw.raft.prs().get(from).is_none() {
-            // A replica that moves back to `from` knows the leader before it is a learner again.
+            // When a replica moves back to `from`, it can forward commands before the leader has added it as a learner
+            // again.
             self.reject([command.header()], "the leader has not added this node yet", RetryAdvice::Later);
         } else if command.exceeds(self.settings.max_entry_bytes) {
             let reason = too_long(self.id, self.settings.max_entry_bytes, &command);
@@ -131,7 +132,8 @@ impl Engine {
         self.reject(too_many, "too many pending membership changes", RetryAdvice::Later);
         let behind = self.followers_without_log();
         if !behind.is_empty() {
-            // The snapshot would contain the command, and its caller would not learn the result (rule S5).
+            // Refuse the commands of a follower that needs a snapshot. The snapshot could contain such a command, and
+            // then its caller would not learn the result (rule S5).
             let is_early = |header: &Header| header.kind.has_result() && behind.contains(&header.origin);
             let early = forwarded.iter().map(Command::header).filter(is_early).collect::<Vec<_>>();
             self.reject(early, "the leader sends this node a snapshot first", RetryAdvice::Later);

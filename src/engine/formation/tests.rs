@@ -12,7 +12,7 @@ fn fresh(id: NodeId, identity: Identity) -> Formation {
     Formation::new(id, identity, members(), FormationStage::Unformed)
 }
 
-/// `to` handles `from`'s report, and stores what follows.
+/// `to` handles `from`'s report, and stores the stages that follow from it.
 fn report_to(from: &Formation, to: &mut Formation) -> Result<(), Mismatch> {
     let mut next = to.handle_report(from.id, from.report())?;
     while let Some(stage) = next {

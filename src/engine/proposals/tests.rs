@@ -89,8 +89,8 @@ fn an_attempt_without_an_end_is_made_again_and_less_and_less_often() {
     assert_eq!(proposals.window.forwarded_bytes, 0);
 }
 
-/// Found by the simulated world: refused often enough by a node that was thought to lead, a proposal was tried
-/// again only minutes after the leader's connection had swallowed it.
+/// Found by the simulator: a proposal was refused many times, and then lost on the connection to the leader. Its next
+/// attempt came only minutes later.
 #[test]
 fn refusals_and_lost_connections_do_not_make_the_next_attempt_wait_longer() {
     let mut proposals = proposals(1);
@@ -108,7 +108,7 @@ fn refusals_and_lost_connections_do_not_make_the_next_attempt_wait_longer() {
     assert_eq!(waited, Some(20));
 }
 
-/// In which of the next `ticks` something is sent to node 2, which answers each time as `answer` says.
+/// Returns those of the next `ticks` in which commands are sent to node 2. `answer` plays node 2's reply each time.
 fn sent_at(proposals: &mut Proposals, ticks: u64, mut answer: impl FnMut(&mut Proposals)) -> Vec<u64> {
     let mut at = Vec::new();
     for tick in 0..ticks {
@@ -146,7 +146,7 @@ fn a_full_leader_is_sent_nothing_until_it_has_room() {
     proposals.set_room(2);
     assert_eq!(send(&mut proposals, Some(2), 2).len(), 2);
     refuse(&mut proposals);
-    // What the leader says can be lost.
+    // The leader's message that it has room can be lost.
     assert_eq!(sent_at(&mut proposals, 100, refuse), [20, 60]);
     assert_eq!(send(&mut proposals, None, 3).len(), 2, "this node has room");
 }
@@ -155,7 +155,7 @@ fn long_and_short() -> Proposals {
     let mut proposals = Proposals::new(OWN, 10);
     proposals.add(1, Command::new(&[7; 100]), u64::MAX);
     proposals.add(2, Command::new(b"x"), u64::MAX);
-    // As long as the engine needs it.
+    // `max_entry_bytes` does not limit the engine's own commands.
     proposals.add(3, Command::of(crate::engine::command::CommandKind::Client, &[7; 100]), u64::MAX);
     proposals
 }

@@ -61,7 +61,7 @@ fn an_old_leader_is_sent_the_newer_term_whatever_commit_index_it_claims() {
 fn a_late_acknowledgement_of_overwritten_entries_is_no_fault() {
     let mut world = World::led_by(1, 3);
     let term = world.machine(1).engine.status().term;
-    // Only the old leader has them, and it loses them to the next.
+    // Only the old leader has these entries, and the next leader overwrites them.
     world.isolate(1);
     for token in 0..10 {
         world.propose(1, token, b"overwritten");
@@ -72,7 +72,7 @@ fn a_late_acknowledgement_of_overwritten_entries_is_no_fault() {
         world.machine(id).engine.handle_route_lost(1);
     }
     world.elect(2);
-    // Its proposals are made once more behind the next leader's entries: this test looks at it before.
+    // End node 1's proposals. Otherwise it would send them to the next leader, and its log would grow again.
     let engine = &mut world.machine(1).engine;
     engine.close();
     world.heal();

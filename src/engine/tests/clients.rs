@@ -128,7 +128,8 @@ fn a_client_that_leaves_lets_go_at_once() {
     assert_eq!(world.machine(1).engine.clients().floor(client), None);
 }
 
-/// Found by reading: its number in the host's own session says that it stands in the log, and not that it took effect.
+/// The session of the node that proposed a client's command shows only that the command is in the log, not that it took
+/// effect.
 #[test]
 fn s5_what_a_snapshot_holds_of_a_client_whose_session_has_ended_may_not_be_applied() {
     let mut world = World::led_by(1, 3);

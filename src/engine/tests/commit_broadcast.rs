@@ -45,7 +45,7 @@ fn a_commands_origin_gets_its_commit_at_once() {
     world.propose(1, 10, b"the leader's");
     world.run_until_idle();
     assert!(world.machine(2).resolved.contains_key(&20));
-    // And its own are waited for no less when it has had others'.
+    // After a forwarded command, the leader again delays the commit index for its own commands.
     world.propose(1, 11, b"the leader's");
     world.run_until_idle();
     let [leader, follower, _] = commits(&mut world)[..] else { panic!("three nodes") };

@@ -32,7 +32,8 @@ fn c1_a_call_whose_index_the_application_has_reached_does_not_time_out() {
     world.propose(1, 1, b"before the barrier");
     world.settle();
     let at = world.machine(1).engine.status().commit;
-    // The barrier is answered only when a later entry is applied already: it waits behind that one.
+    // The barrier is answered only after the engine has applied a later entry, so it is queued behind that entry's
+    // call.
     world.machine(1).engine.handle_read(Reader { token: 50, deadline_ns });
     world.poll(1);
     let round = std::mem::take(&mut world.network);

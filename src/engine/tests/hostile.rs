@@ -61,7 +61,7 @@ fn every_message_known_to_panic_raft_rs_is_refused() {
             Refused::Type,
         ),
         ("an append of term zero beyond the log", || World::led_by(2, 3), beyond, Refused::Field),
-        // Only where additions are checked, as in tests.
+        // raft-rs panics on this only in builds that check for integer overflow, such as tests.
         ("a hint at the end of all numbers", just_elected, hint, Refused::Field),
     ];
     for (what, world, message, expected) in cases {
@@ -185,7 +185,8 @@ fn damaged_fields_are_refused() {
     }
 }
 
-/// raft-rs believes it while it probes, as it does behind a new connection, and would send again what is there (#555).
+/// raft-rs accepts a stale rejection while it probes a follower, as after a new connection. It would then send entries
+/// again that the follower has (raft-rs #555).
 #[test]
 fn a_reject_that_an_acknowledgement_overtook_does_not_move_the_peer_back() {
     let mut world = World::led_by(1, 3);
@@ -240,7 +241,7 @@ fn lie() -> impl Strategy<Value = Message> {
         |(msg_type, numbers, reject, mut entries, tidy)| {
             let [term, log_term, index, commit, commit_term, reject_hint, request_snapshot] = numbers;
             if tidy {
-                // A lie that looks right.
+                // Make the entries plausible: consecutive, and of the message's term.
                 for (at, entry) in entries.iter_mut().enumerate() {
                     (entry.index, entry.entry_type) = (index.saturating_add(1 + at as u64), 0);
                     entry.term = term;
@@ -302,7 +303,7 @@ proptest! {
     }
 }
 
-/// Found by the fuzz target `peers`: the log's writer refused it, and the node stopped.
+/// Found by the fuzz target `peers`: the log's writer refused such a snapshot, and the node stopped.
 #[test]
 fn a_snapshot_that_contradicts_what_is_committed_is_refused() {
     let mut world = World::led_by(2, 3);

@@ -119,7 +119,7 @@ fn snapshot_beside_whole_log() -> World {
     world
 }
 
-/// Its program may not know the commands from before the snapshot any more.
+/// The new member's application may no longer be able to apply the commands from before the snapshot.
 #[test]
 fn a_new_member_begins_with_the_snapshot_though_the_log_has_all_entries() {
     let mut world = snapshot_beside_whole_log();
@@ -145,7 +145,7 @@ fn a_new_member_gets_the_log_if_the_leaders_application_hangs() {
     assert_eq!((world.machine(4).restored.len(), world.machine(4).applied.len()), (0, 1));
 }
 
-/// It would count the votes of those who voted before: here its own is all it would need.
+/// The node would count the votes of the former voters. Here its own vote would be enough.
 #[test]
 fn a_node_does_not_campaign_before_it_knows_the_voters() {
     let mut world = World::led_by(1, 1);
@@ -182,7 +182,7 @@ fn a_learner_that_lags_behind_gets_no_vote_and_the_caller_gets_the_reason() {
     world.settle();
     let deadline_ns = world.now.boottime_ns + 1_000_000_000;
     world.machine(1).engine.handle_change(11, &[Change::Promote(4)], false, deadline_ns);
-    // Others are not held up by it.
+    // The waiting promotion does not delay other changes.
     assert_eq!(
         world.changed(2, 12, &[Change::Update { id: 4, identity: 0, address: "y:2".into(), metadata: None }]),
         [4]
@@ -222,7 +222,7 @@ fn s3_what_a_removed_member_proposed_is_skipped_and_its_session_is_gone() {
     let mut world = World::led_by(1, 3);
     world.propose(3, 30, b"as a member");
     world.settle();
-    // On its way when the member is removed.
+    // This command is still under way when the member is removed.
     world.propose(3, 31, b"as no member");
     world.poll(3);
     let at = world.network.iter().position(|(.., packet)| matches!(packet, Packet::Forward(_))).unwrap();
@@ -257,7 +257,8 @@ fn m2_a_leader_hands_over_before_it_is_removed_and_the_caller_is_answered() {
         assert_ne!(leader, 1);
         assert_eq!(world.voters(leader), (vec![2, 3], vec![]), "without waiting for an election timeout");
         if at == 1 {
-            // The outcome of its own removal may not reach it; it learns of that in the others' handshakes.
+            // Node 1 may never receive the entry that removes it. It then learns of its removal from its peers'
+            // handshakes.
             let knows = world.machine(1).engine.membership().retired.contains(1);
             assert_eq!(world.machine(1).changed.is_empty(), !knows);
         } else {
@@ -392,7 +393,7 @@ fn a_joint_configuration_keeps_all_its_parts_through_a_snapshot_and_a_restart() 
     world.join(4);
     world.changed(1, 10, &[add(4)]);
     world.change(1, 11, &[Change::Promote(4), Change::Demote(3)]);
-    // No node receives the entry that leaves it.
+    // No node receives the entry that leaves the joint configuration.
     for _ in 0..100 {
         world.poll(1);
         world.sync(1);
@@ -538,7 +539,7 @@ fn a_snapshot_brings_present_and_former_members() {
     world.tick(2);
     assert_eq!(world.machine(1).snapshots.len(), 1);
     world.join(4);
-    // The snapshot that there is does not know of node 4, which would refuse it (raft-rs #472).
+    // The existing snapshot does not list node 4, which would refuse it (raft-rs #472).
     world.changed(1, 12, &[add(4)]);
     world.changed(1, 13, &[Change::Promote(4)]);
     assert_eq!(world.machine(4).restored.len(), 1);
@@ -625,7 +626,7 @@ fn a_guarded_change_that_would_leave_no_majority_in_reach_is_refused_whichever_n
             world.machine(at).failed.clear();
         }
         assert_eq!(world.voters(1), (vec![1, 2, 3], vec![4]));
-        // What makes it no worse is made at once, and what is forced, too.
+        // Changes that keep a majority reachable are made at once.
         assert_eq!(world.guarded(at, 50, &[Change::Promote(4), Change::Remove(3)]), Ok(vec![4, 3]));
         assert_eq!(world.guarded(at, 51, &[Change::Remove(4)]), Ok(vec![4]));
         assert_eq!(world.guarded(3 - at, 52, &[Change::Remove(at)]), Ok(vec![at]));
@@ -645,7 +646,7 @@ fn a_guarded_change_waits_for_a_node_that_only_seems_to_be_gone() {
     assert_eq!(world.voters(1), (vec![1, 3], vec![]));
 }
 
-/// However long that takes: raft-rs forgets again and again who has answered.
+/// The wait can be long. At each quorum check raft-rs forgets which peers were active, which must not fail the change.
 #[test]
 fn a_guarded_change_waits_for_a_learner_as_any_other_does() {
     let mut world = World::led_by(1, 3);

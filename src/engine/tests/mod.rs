@@ -349,7 +349,7 @@ impl World {
         }
     }
 
-    /// Delivers a packet that was sent before the cut.
+    /// Delivers a packet even if its link is cut, as if it had been sent before.
     fn deliver_anyway(&mut self, from: NodeId, to: NodeId, packet: Packet) {
         if let Packet::Snapshot(name, message) = packet {
             let file = self.machines[&from].files[&name].clone();
@@ -442,7 +442,7 @@ impl World {
         }
     }
 
-    /// Ends every cut. The nodes connect again.
+    /// Restores all links that were cut. The nodes connect again.
     pub fn heal(&mut self) {
         for (from, to) in std::mem::take(&mut self.cut) {
             if from != to {

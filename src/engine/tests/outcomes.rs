@@ -37,7 +37,7 @@ fn s4_a_late_refusal_of_another_node_leaves_the_attempt_under_way_alone() {
     world.machine(1).engine.raw.transfer_leader(2);
     world.settle();
     assert_eq!(world.machine(3).leadership.leader, Some(2));
-    // The new term made another attempt due, and it is applied; the next one's answer is still to come.
+    // The new term caused another attempt, which was applied. The old leader's refusal will name the next proposal.
     assert_eq!(world.machine(3).resolved.len(), 1);
     world.propose(3, 8, b"y");
     world.poll(3);
@@ -57,7 +57,7 @@ fn s4_a_late_refusal_of_another_node_leaves_the_attempt_under_way_alone() {
 #[test]
 fn s4_what_the_leader_itself_could_not_append_was_not_committed() {
     let mut world = World::led_by(1, 3);
-    // While leadership is on its way to a node that cannot be reached, the leader takes no proposals.
+    // During a transfer to a node that cannot be reached, the leader takes no proposals.
     world.cut.extend([(1, 3), (3, 1)]);
     world.machine(1).engine.raw.transfer_leader(3);
     let deadline_ns = world.now.boottime_ns + 10;
@@ -138,7 +138,7 @@ fn what_is_too_long_for_the_leader_ends_at_once_with_its_reason_and_others_go_on
     world.propose(3, 8, b"short");
     world.settle();
     ended(&mut world);
-    // The leader has said what it takes.
+    // The follower knows the leader's limit.
     let mut world = World::led_by(1, 3);
     world.machine(3).engine.set_entry_limit(1 << 21);
     world.machine(3).engine.handle_entry_limit(1, 1 << 20);
@@ -180,7 +180,7 @@ fn a_leader_without_room_is_sent_a_command_again_when_it_reports_room() {
     for id in [2, 3] {
         world.machine(id).disk_stalled = false;
     }
-    // What is committed is applied bit by bit.
+    // The committed entries are applied over several polls.
     assert_eq!(forwards(&mut world, 40), 2, "each once more");
     assert_eq!(world.machine(3).resolved.len(), 2);
     assert_eq!(world.agreed().len(), 72);

@@ -84,7 +84,7 @@ fn the_leader_replicates_before_its_own_fsync_and_counts_itself_after_it() {
     assert_eq!(world.machine(1).resolved.len(), 1);
 }
 
-/// By default raft-rs sends one entry a message.
+/// By default raft-rs sends one entry per message.
 #[test]
 fn entries_travel_together_up_to_a_messages_size() {
     let mut world = World::led_by(1, 3);
@@ -185,7 +185,8 @@ fn nothing_of_a_new_term_leaves_a_sole_voter_before_the_term_is_durable() {
         ..Default::default()
     };
     engine.raw.apply_conf_change(&change).unwrap();
-    // Later Readies carry heartbeats, and new entries: after a loss of power it would lead the same term again.
+    // Later Readies carry heartbeats and new entries. They must wait too: after a power loss, the node could lead the
+    // same term again.
     for token in 0..2 * ELECTION_TICKS as u64 {
         world.machine(1).engine.handle_tick();
         world.propose(1, token, b"x");

@@ -88,7 +88,7 @@ fn a_peer_whose_connection_is_lost_is_probed_before_it_is_sent_more() {
     world.propose(1, 1, b"x");
     world.settle();
     assert_eq!(peer_state(&mut world, 1, 2), "replicate");
-    // What was on its way is lost without a word.
+    // The messages to node 2 are lost, and the leader gets no error for them.
     world.propose(1, 2, b"y");
     world.poll(1);
     world.network.retain(|(_, to, _)| *to != 2);

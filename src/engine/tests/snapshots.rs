@@ -63,7 +63,7 @@ fn a_follower_that_needs_more_than_the_log_holds_gets_the_snapshot_and_what_foll
 
 #[test]
 fn a_follower_makes_its_leader_take_a_snapshot_if_none_would_help() {
-    // The leader's log begins where node 3 cannot follow, as after a restart without its file of a snapshot for it.
+    // Node 3 needs a snapshot, but the leader's snapshot does not list node 3 as a member.
     let mut world = behind(0);
     let index = world.machine(1).engine.status().snapshot_index;
     let members = ConfState { voters: vec![1, 2], ..Default::default() };
@@ -79,7 +79,7 @@ fn a_follower_makes_its_leader_take_a_snapshot_if_none_would_help() {
 fn the_log_is_kept_from_a_snapshot_that_is_under_way_on() {
     let mut world = behind(0);
     world.heal();
-    // The snapshot leaves, and takes longer than any follower may stand still.
+    // The snapshot's transfer takes longer than a follower may otherwise go without progress.
     let mut under_way = Vec::new();
     for _ in 0..70 * ELECTION_TICKS {
         world.tick_without(3, &mut under_way);
@@ -178,7 +178,7 @@ fn s5_what_an_installed_snapshot_contains_ends_as_applied_without_result() {
     world.isolate(3);
     world.deliver_anyway(3, 1, forwarded);
     world.settle();
-    // And one that never left.
+    // This command never leaves node 3 while it is cut off.
     world.propose(3, 3, &payload(3));
     propose(&mut world, 1, 4..6);
     world.machine(1).engine.handle_snapshot_call(100, u64::MAX);
@@ -195,7 +195,7 @@ fn s5_what_an_installed_snapshot_contains_ends_as_applied_without_result() {
 fn s5_a_node_that_needs_a_snapshot_gets_the_result_of_what_it_proposes_meanwhile() {
     let mut world = behind(0);
     world.heal();
-    // The snapshot leaves, and is under way while node 3 proposes.
+    // The snapshot is sent, and is under way while node 3 proposes.
     let mut under_way = Vec::new();
     for _ in 0..2 * ELECTION_TICKS {
         world.tick_without(3, &mut under_way);
@@ -263,7 +263,7 @@ fn d1_the_application_is_not_given_a_snapshot_before_its_node_has_installed_it_d
     let hard_state = batch.hard_state.clone().unwrap();
     assert_eq!(batch.truncated, Some((name.index, name.term)), "in one batch: where the log begins, ...");
     assert!(batch.sync && hard_state.term > 1 && hard_state.commit >= name.index, "... and the hard state in full");
-    // A crash now goes on from what was there before.
+    // After a crash at this point, the node continues from its old log.
     world.restart(3);
     world.tick(2 * ELECTION_TICKS);
     assert_eq!(world.machine(3).restored, [name.index]);
@@ -272,7 +272,7 @@ fn d1_the_application_is_not_given_a_snapshot_before_its_node_has_installed_it_d
 
 #[test]
 fn a_node_does_not_campaign_before_what_it_installs_is_durable() {
-    // raft-rs would look for the entries that the snapshot stands for, and panic.
+    // raft-rs would look in the log for entries that are only in the snapshot, and panic.
     let mut world = behind(0);
     world.machine(3).disk_stalled = true;
     catch_up(&mut world);
@@ -468,7 +468,7 @@ fn d2_a_durable_state_machine_is_handed_only_what_it_has_not() {
     let term = world.machine(2).engine.raw.store().term(index).unwrap();
     world.isolate(2);
     propose(&mut world, 1, 5..7);
-    // The log knows of no commit that far: it does from the state machine.
+    // The log's commit index is lower than `index`. The engine must raise it to the state machine's index.
     world.machine(2).state.hard_state.commit = 2;
     world.restart_with(2, Some((index, term)));
     assert_eq!(world.machine(2).engine.status().commit, index);

@@ -25,7 +25,8 @@ fn a_log_that_ends_before_what_was_committed_is_refused() {
     assert!(start(bootstrap()).is_ok());
 }
 
-/// No build writes changes in the older format of raft-rs. One without data must not be taken for the first entry of a term.
+/// No build writes changes in the older format of raft-rs. Such an entry without data must not be mistaken for the
+/// first entry of a term.
 #[test]
 fn an_entry_of_another_type_stops_the_node_though_it_is_empty() {
     for entry_type in [EntryType::EntryConfChange as i32] {
@@ -75,7 +76,7 @@ fn a_leader_is_elected_however_much_of_the_log_is_not_applied() {
         world.propose(1, token, &[0; 64 << 10]);
     }
     world.settle();
-    // The logs learn with a tick how far they are committed.
+    // A tick writes each node's commit index to its log.
     world.tick(2);
     let end = world.machine(2).engine.status().applied;
     for id in 1..=3 {
@@ -84,7 +85,7 @@ fn a_leader_is_elected_however_much_of_the_log_is_not_applied() {
     for _ in 0..2 * ELECTION_TICKS {
         world.machine(2).engine.handle_tick();
     }
-    // As many turns as two rounds of messages take.
+    // Enough steps for two round trips: the pre-vote and the vote.
     for _ in 0..8 {
         for id in 1..=3 {
             world.poll(id);
@@ -97,7 +98,7 @@ fn a_leader_is_elected_however_much_of_the_log_is_not_applied() {
     let status = world.machine(2).engine.status();
     assert!(status.role == "leader" && status.applied < end, "{status:?}");
 
-    // Calls wait for the log.
+    // Calls wait until the log is applied.
     world.read(2, 1000);
     world.propose(2, 1001, b"next");
     world.poll(2);
@@ -117,7 +118,7 @@ fn a_long_log_is_never_read_at_once() {
         world.propose(1, token, &[0; 64 << 10]);
     }
     world.settle();
-    // The log learns with a tick how far it is committed.
+    // A tick writes the commit index to the log.
     world.tick(1);
     let machine = world.machine(1);
     let log = Arc::new(Measured { reader: machine.disk.reader.clone(), most: AtomicUsize::new(0) });
@@ -131,7 +132,7 @@ fn a_long_log_is_never_read_at_once() {
     }
     assert_eq!((engine.status().role, log.most.load(Ordering::Relaxed)), ("pre-candidate", 0));
 
-    // As where the leader hands over to this node.
+    // raft-rs campaigns in this way when the leader transfers leadership to this node.
     let mut engine = start();
     engine.raw.campaign().unwrap();
     assert_eq!(engine.status().role, "follower");
@@ -146,7 +147,7 @@ fn a_long_log_is_gone_through_in_pieces_and_its_beginning_handed_out_meanwhile()
         world.propose(1, token, &[0; 64 << 10]);
     }
     world.settle();
-    // The log learns with a tick how far it is committed.
+    // A tick writes the commit index to the log.
     world.tick(1);
     let now = world.now;
     let machine = world.machine(1);

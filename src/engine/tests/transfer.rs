@@ -209,7 +209,7 @@ fn a_connection_that_is_replaced_meanwhile_costs_no_election_timeout() {
     assert!(world.network.iter().any(|(_, to, packet)| {
         *to == 3 && matches!(packet, Packet::Raft(message) if message.get_msg_type() == MessageType::MsgTimeoutNow)
     }));
-    // What was on its way is lost.
+    // The TimeoutNow message is lost.
     world.network.clear();
     world.machine(1).engine.handle_route(3);
     world.settle();
@@ -242,7 +242,7 @@ fn any_election_winner_ends_the_call() {
     assert_eq!(world.machine(1).transferred, [(7, 2)]);
 }
 
-/// The target refuses without a word while it has yet to apply a membership change.
+/// The target ignores the request while it has yet to apply a membership change.
 #[test]
 fn nothing_begins_while_a_membership_change_may_be_unapplied() {
     let mut world = World::led_by(1, 3);
@@ -258,7 +258,7 @@ fn nothing_begins_while_a_membership_change_may_be_unapplied() {
     assert_eq!(world.machine(1).transferred, [(7, 3)]);
 }
 
-/// A follower passes such a message on to the leader, in a name that is not its own; without a leader it panics.
+/// In raft-rs, a follower forwards `MsgTransferLeader` to the leader under the original sender's id, and can panic.
 #[test]
 fn a_transfer_is_never_asked_for_from_the_network() {
     let mut world = World::led_by(1, 3);
@@ -294,7 +294,7 @@ fn a_leader_that_leaves_hands_over_first() {
     world.tick(1);
     assert_eq!(world.machine(1).resolved.len(), 1);
     assert!(!world.machine(1).engine.has_pending_calls());
-    // Elected once more, it hands over once more.
+    // If the closing node becomes the leader again, it transfers leadership again.
     let Leadership { term, leader, .. } = world.machine(1).leadership;
     transfer(&mut world, leader.unwrap(), 8, Some(1));
     world.tick(2);
@@ -334,7 +334,7 @@ fn a_node_that_cannot_hand_over_leaves_all_the_same() {
     cut_off.settle();
     assert!(!cut_off.machine(1).engine.has_pending_calls());
 
-    // Connected to others that hang: only for so long.
+    // If the other nodes are connected but hang, a closing leader waits only until its deadline.
     let mut held_up = World::led_by(1, 3);
     held_up.tick(2);
     held_up.isolate(1);
@@ -385,7 +385,7 @@ fn a_former_leaders_refusal_does_not_hold_up_what_the_next_one_takes() {
     let (from, to, forwarded) = world.network.remove(position).unwrap();
     transfer(&mut world, 1, 7, Some(3));
     world.settle();
-    // It comes to the leader when that leads no more, and goes back.
+    // The command reaches node 1 after the transfer, so node 1 refuses it.
     world.deliver(from, to, forwarded);
     world.poll(1);
     world.propose(2, 9, b"y");

@@ -160,7 +160,7 @@ impl Balance {
     pub fn admits(&self, to: NodeId, load: f64) -> bool {
         let Some(theirs) = self.load_of(to).filter(|_| self.reported.is_some() && load >= BUSY) else { return true };
         let (theirs, own) = (theirs + load, self.own - load);
-        // Half of what `outweighs` demands. Otherwise a group could move back and forth.
+        // The allowed difference is half of that in `outweighs`. Otherwise a group could move back and forth.
         theirs - own <= (theirs / 4.0 + LOAD_MARGIN) / 2.0
     }
 

@@ -83,7 +83,7 @@ impl Node {
         self.groups_of(filter).filter(move |(id, _)| *id > after).map(|(id, group)| self.listed(id, group))
     }
 
-    /// The first groups of a list, and how many there would be without a limit.
+    /// Returns the first `most` groups that match `filter`, in `order`, and the number of all that match.
     pub fn list_groups<'a>(
         &'a self,
         GroupListing { filter, order, most, .. }: &'a GroupListing,

@@ -24,7 +24,8 @@ impl Node {
             let (presence, is_here) = (info.presence(self.id), info.is_on(self.id));
             let before = self.groups.replicas.get_mut(group).map(|it| std::mem::replace(&mut it.presence, presence));
             match before {
-                // Its log may have been deleted, because an entry that is yet to be replayed removes it (rule G5).
+                // Create no log during the replay: a later entry may remove the group, and the node may have deleted
+                // the group's log for that reason (rule G5).
                 None if is_here && is_replaying && !self.groups.store.stored.contains_key(group) => continue,
                 None if is_here => self.add_group(*group, &info, routes)?,
                 Some(Presence::Host | Presence::Leaving) if !is_here => self.leave_group(*group),

@@ -81,7 +81,8 @@ impl Node {
                 None => next_changes(*group, (engine.membership(), &votes), (cluster, &conf), is_connected),
                 Some(placement) => next_moves(placement, (engine.membership(), &votes), cluster, is_connected),
             };
-            // If a power loss undid the last change here, this replica would need the votes of former hosts again.
+            // A move is complete only once its last change is durable here. If a power loss undid that change, this
+            // replica would need the votes of former hosts again.
             let is_final = changes.is_empty() && engine.has_durable_members();
             let is_settled = |it: &&Placement| is_final && !it.leaving.is_empty() && it.has_only_hosts(&votes);
             if let Some(placement) = placement.filter(is_settled) {
