@@ -34,7 +34,7 @@ class AdminError(RaftError):
     """A node did not carry out a request, or may not have. The message says why."""
 
     def __init__(self, message: str, kind: Kind, leader: int | None = None, leader_address: str | None = None) -> None:
-        """`leader` and `leader_address` name the leader, to be asked instead, if the node knows it."""
+        """`leader` and `leader_address` name the leader if the node knows it, so that the caller can ask there."""
         super().__init__(message, kind, leader, leader_address)
         self.kind: Kind = kind
         self.leader = leader

@@ -237,8 +237,8 @@ class ChangesMembers(abc.ABC):
     async def remove(self, id: int, *, timeout: Timeout = DEFAULT_TIMEOUT, force: bool = False) -> MembershipChange:
         """Remove a member for good, whether it runs or not, this node too. A leader first transfers leadership.
 
-        The removed node stops with `RemovedError` when it can be reached. The change needs a majority of the present
-        voters, so remove a node that is down before others fail. See `ChangesMembers` for the rest.
+        The removed node stops with `RemovedError` once it learns of its removal. The change needs a majority of the
+        present voters, so remove a failed node before more of them fail. See `ChangesMembers` for the rest.
         """
         return await self.change_members([Remove(id)], timeout=timeout, force=force)
 
@@ -252,8 +252,8 @@ class ChangesMembers(abc.ABC):
     ) -> MembershipChange:
         """Change the address or the metadata of a member; what is not given stays as it is.
 
-        A running node announces its address to the others by itself. Use this method for a node that cannot connect to
-        them to do so. `metadata` replaces all former metadata. See `ChangesMembers` for the rest.
+        A running node announces its address to the others by itself. Use this method if the node cannot connect to
+        them. `metadata` replaces all former metadata. See `ChangesMembers` for the rest.
         """
         return await self.change_members([UpdateMember(id, address, metadata)], timeout=timeout)
 
@@ -262,9 +262,9 @@ class ChangesMembers(abc.ABC):
     ) -> MembershipChange:
         """Make several changes at once: all of them, or none.
 
-        `changes` are 1 to 32 of `AddLearner`, `Promote`, `Demote`, `Remove` and `UpdateMember`. Several go through a
-        joint configuration, in which majorities of both the old and the new voters must agree. See `ChangesMembers` for
-        the rest.
+        `changes` are 1 to 32 of `AddLearner`, `Promote`, `Demote`, `Remove` and `UpdateMember`. Several changes go
+        through a joint configuration, in which majorities of both the old and the new voters must agree. See
+        `ChangesMembers` for the rest.
         """
         core, seconds = self._core, self._seconds(timeout)
         wanted = list(changes)

@@ -110,7 +110,7 @@ class Client(Calls[Any]):
 
         While the client reaches no node, it tries again and logs a warning. After the `timeout` of `connect` it raises
         `ReadTimeoutError`. Raises `ConfigError` if the nodes are of another cluster, or of a version that cannot talk
-        to this one. If it fails or is cancelled, it leaves nothing open; make a new client then.
+        to this one. If the call fails or is cancelled, it leaves nothing open; make a new client then.
         """
         if self._closing:
             raise NodeClosedError(f"{self._who} is closed: connect() makes another one")
@@ -146,9 +146,10 @@ class Client(Calls[Any]):
         """Release locks, let pending calls end, and close the session, so that others can take the locks at once.
 
         The code under locks, elections and ticks is cancelled, and has half of `Config.close_timeout` to end. If it
-        runs longer, its lock is free only after its `ttl`. Pending calls raise `NodeClosedError` after the whole
-        timeout; calls to groups do so after half of it. `aclose` may be called again. If it is cancelled, it stops
-        waiting, but the client closes. For a task that holds a lock itself, see `Node.aclose`.
+        runs longer, its lock stays held until its `ttl` is over, or a node sees this process exit
+        (`Config.release_locks_on_exit`). Calls that are still pending after the whole timeout raise `NodeClosedError`;
+        calls to groups do so after half of it. `aclose` may be called again. If it is cancelled, it stops waiting, but
+        the client closes. For a task that holds a lock itself, see `Node.aclose`.
         """
         own, began = self._leave_own_locks(), time.monotonic()
         self._remote.has_ended = True
@@ -226,10 +227,14 @@ async def ask_host(core: _core.Core, question: bytes, seconds: float | None, *, 
 class Reader:
     """Replaces the state machine in a client's core: decodes the results and answers that the connected node sends."""
 
+    def __init__(self) -> None:
+        self._decode = _outcomes.decoder()
+
     def apply(self, entry: Entry) -> Any:
+        result = _outcomes.written(entry.data)
         if entry.kind == APPLICATION:
-            return _outcomes.decode(entry.data)
-        return entry.index, _outcomes.written(entry.data)  # the replicated object knows the type, and decodes it
+            return self._decode(result)
+        return entry.index, result  # the replicated object knows the type, and decodes it
 
 
 def _check_addresses(addresses: str | Iterable[str]) -> list[str]:

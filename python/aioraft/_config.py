@@ -74,8 +74,9 @@ class Config:
     close_timeout: float = 5.0
     """How long `aclose()` waits for pending calls; half of that is for the transfer of leadership."""
     release_locks_on_exit: bool = True
-    """If this process is killed, a node on the same Linux machine releases its locks at once, not after their `ttl`.
-    Set it to False if work under a lock can outlive the process, for example in a subprocess."""
+    """If this process is killed, its locks are released at once, not after their `ttl`. For that the leader (for a
+    client: the node that it is connected to) must run on the same Linux machine, as the same user and in the same PID
+    namespace. Set it to False if work under a lock can outlive the process, for example in a subprocess."""
     max_entry_bytes: int = 8 * _MIB
     """The longest command; a longer one is refused with `ProposalTooLargeError`."""
     max_pending_proposals: int = 65_536
@@ -106,7 +107,7 @@ class Config:
     only these gets them, and not the whole snapshot."""
     log_bytes: int = 256 * _MIB
     """When the log's files have this many bytes, the node removes those that a snapshot replaces. `log_bytes`,
-    `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the volume."""
+    `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the data directory's volume."""
     snapshot_rate: int = 64 * _MIB
     """A node sends at most this many bytes of snapshots per second, to all followers together."""
     max_clients: int = 4096
@@ -504,7 +505,7 @@ _DAY_S: Final = 24 * _HOUR_S
 def warn_if_milliseconds(what: str, seconds: float, *, most: float | None = None) -> None:
     """Warn if `seconds` is probably in milliseconds: above `most` or, if that is None, a multiple of 500.
 
-    Whole days are accepted in the first case, whole hours in the second.
+    With `most`, a whole number of days causes no warning; without it, a whole number of hours causes none.
     """
     if most is None:
         is_strange = _STEP <= seconds <= _MOST and seconds % _STEP == 0 and seconds % _HOUR_S != 0

@@ -1,4 +1,7 @@
-"""Proposes entries when there is room for them, long lists in slices; `Commits` iterates over applied entries."""
+"""Proposes entries, and splits long lists of them into slices; `Commits` iterates over applied entries.
+
+There is *room* for a proposal while the node is below `Config.max_pending_proposals` and `max_pending_bytes`.
+"""
 
 from __future__ import annotations
 
@@ -164,7 +167,7 @@ class Commits(AsyncIterator["Entry"]):
 
     def __init__(self, core: Core, after: int) -> None:
         self._core = core
-        self._through = after  # everything up to here was returned, or is in _buffer
+        self._through = after  # every entry up to this index was returned, or is in `_buffer`
         self._position = after
         self._buffer: list[Entry] = []  # reversed: the next one is at the end
         self._reading = False

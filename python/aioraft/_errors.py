@@ -132,7 +132,8 @@ class FatalError(RaftError):
 
     All pending and later calls raise it. The files stay as they were, and the other nodes continue. `outcome` is
     `Outcome.UNKNOWN` for a proposal that was under way, because the other nodes may apply it; None for a start, a read
-    or a wait that was under way; and `Outcome.NOT_COMMITTED` for calls that came later or were still waiting for room.
+    or a wait that was under way; and `Outcome.NOT_COMMITTED` for calls that came later, or still waited because too
+    much was pending.
     """
 
     needs_new_process: bool
@@ -184,7 +185,7 @@ class NotCommittedError(ProposalError):
 
 
 class ProposalTimeoutError(NotCommittedError, TimeoutError):
-    """The deadline passed before the proposal left this process: there was no leader, or no room for it."""
+    """The deadline passed before the proposal left this process: there was no leader, or too much was pending."""
 
 
 class ProposalTooLargeError(NotCommittedError, ValueError):
@@ -307,8 +308,8 @@ class RemoteError(RaftError):
 class LockLostError(RaftError):
     """The lock was lost while the body of its `async with` ran. Another node may hold it now.
 
-    The body was cancelled before another node could get the lock, unless the event loop was blocked. What the body
-    still writes with its fencing token is refused by every resource that has seen a later token.
+    The body was cancelled before another node could get the lock, unless the event loop was blocked. If the body
+    still writes with its fencing token, every resource that has seen a later token refuses the write.
 
     `aioraft.coordination.DistributedLock` raises a subclass that is also a TimeoutError.
     """

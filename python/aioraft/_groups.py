@@ -100,8 +100,8 @@ class Group(ReplicaCalls[Any], Generic[S]):
         """Do nothing: a group starts with its node."""
 
     async def aclose(self) -> None:
-        """Close the connection, if this object uses the copies of other nodes. Otherwise do nothing: a copy ends with
-        its node, or with `Groups.remove`.
+        """If this object uses the group through other nodes, close its connection. If it is this node's own copy, do
+        nothing: a copy ends with its node, or with `Groups.remove`.
         """
 
     async def __aexit__(
@@ -133,7 +133,7 @@ class Group(ReplicaCalls[Any], Generic[S]):
         """Return the nodes that have a copy of the group, as `Node.members` does for the cluster."""
         cluster, group = self._node.members(), members_in(self.status())
         if not any(member.votes for member in group.values()):
-            return cluster  # the group has just begun
+            return cluster  # the group was just created, and its status has no voters yet
         return {
             number: dataclasses.replace(member, votes=group[number].votes)
             for number, member in cluster.items()
@@ -392,7 +392,7 @@ class NodeGroups:
     async def list_groups(
         self, kind: str | None, search: str, order: GroupOrder, limit: int
     ) -> tuple[list[GroupInfo], int]:
-        """See `Node.list_groups`. Return also how many groups there would be without a limit."""
+        """See `Node.list_groups`. Also return how many groups match, regardless of `limit`."""
         if kind is not None:
             check_text("kind", kind)
         if search != "":
@@ -405,7 +405,7 @@ class NodeGroups:
         return [group_info_from_core(row, self.node.id) for row in rows], found
 
     def metrics(self) -> tuple[GroupMetrics, ...]:
-        """Return the figures of all kinds. Any thread may call this."""
+        """Return the metrics for each kind of group. Any thread may call this."""
 
         def of_kind(groups: Groups[Any]) -> GroupMetrics:
             led = sum(group._leads() for group in list(groups._open.values()))
@@ -467,7 +467,7 @@ def check_state(state: object) -> None:
 
 
 def _machine_of(state: Replicated | StateMachine[Any]) -> StateMachine[Any]:
-    """Return the state machine for what `make` has returned."""
+    """Return the state machine for a group's state. A replicated object is wrapped in `Objects`."""
     check_state(state)
     if isinstance(state, Replicated):
         return Objects({STATE: state})
@@ -619,7 +619,10 @@ class Connections(Generic[S]):
             del self._open[group.name]
 
     async def get(self, name: str, group_id: int, addresses: list[str]) -> RemoteGroup[S] | None:
-        """Return the group with this name, and with this id or a higher one. Return None if it was removed."""
+        """Return a connection to the group `name`, or None if the group was removed.
+
+        An open connection is used again unless its group's id is lower than `group_id`.
+        """
         async with self._opening.setdefault(name, asyncio.Lock()):
             group = self.get_open(name)
             if group is None or group.group_id < group_id:  # a lower id is a removed group, even if still open
@@ -636,7 +639,7 @@ class Connections(Generic[S]):
             return group
 
     def _sweep(self) -> None:
-        """Forget the connections of removed groups, whenever the number of connections has doubled."""
+        """Forget the connections of removed groups. Does nothing until the number of connections has doubled."""
         if len(self._open) >= self._sweep_at:
             self._open = {group.name: group for group in self.all_open()}
             self._sweep_at = max(2 * len(self._open), _SWEPT_MIN)

@@ -11,20 +11,21 @@ if TYPE_CHECKING:
 
 __all__ = ["lazily"]
 
-# Ctrl-C during the import of the command `aioraft` ends it without a traceback, as it does later. During the import,
-# `python -m aioraft` is recognised only by `sys.orig_argv`.
+# Let Ctrl-C end the command `aioraft` without a traceback even while its modules are imported. At this time, only
+# `sys.orig_argv` shows that the process is `python -m aioraft`.
 if os.path.basename((getattr(sys, "argv", None) or [""])[0]) == "aioraft" or sys.orig_argv[1:3] == ["-m", "aioraft"]:
     import contextlib
     import signal
 
-    with contextlib.suppress(ValueError):  # outside the main thread, where this is not the command
+    with contextlib.suppress(ValueError):  # raised outside the main thread; the command never imports from there
         signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
 def lazily(package: str, *modules: str) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
     """Return the `__getattr__` and `__dir__` of a package whose public names are those in `__all__` of these modules.
 
-    All are loaded together. So a running node never waits for an import, and never mixes two versions after an upgrade.
+    The first use of a name loads all the modules. So a running node never waits for an import, and never mixes two
+    versions after an upgrade.
     """
 
     def load() -> dict[str, object]:

@@ -97,7 +97,7 @@ async def _change(core: Core, version: int) -> None:
 class Term:
     """A term in which this node leads. As a context manager, it cancels its body when the node no longer leads.
 
-    The cancellation ends with the `async with`, as with `asyncio.timeout`, but without an exception: the code after it
+    The `async with` catches this cancellation, as `asyncio.timeout` does, but raises nothing: the code after it
     continues. Other cancellations are not caught. A node that is closed or has stopped does not lead.
 
     A term is a hint, not a lock: another node may lead a moment before the body is cancelled, and a body that does not

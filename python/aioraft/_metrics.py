@@ -74,7 +74,7 @@ class ProposalMetrics:
     pending_bytes: int = 0
     """Bytes of the pending proposals."""
     waiting: int = 0
-    """Calls that wait for room, because as much is pending as `Config` allows."""
+    """Calls that wait because `Config.max_pending_proposals` or `max_pending_bytes` is reached."""
     latency: Histogram = Histogram()
     """From the call to the result, for proposals that were applied."""
 
@@ -193,7 +193,7 @@ class GroupMetrics:
 class Metrics:
     """Counters of a node since its start, and the current lengths of its queues. `Status` has its role and indexes.
 
-    A `Client` counts its own calls; all that only nodes have is 0, and `peers` is empty.
+    A `Client` counts its own calls. Its figures that apply only to nodes are 0, and `peers` is empty.
     """
 
     proposals: ProposalMetrics = ProposalMetrics()

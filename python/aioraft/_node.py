@@ -185,7 +185,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if self._metadata is not None and self._seeds is not None:
             if "name" in self._metadata:
                 raise ConfigError('the key "name" in metadata is reserved for the value of name=: leave it out')
-            check_metadata({**self._metadata, "name": self._seeds.name})  # the log stores both in one entry
+            check_metadata({**self._metadata, "name": self._seeds.name})  # the size limit includes the name
         self._starting = False
         self._is_memory_meant = False  # set by aioraft.testing
         self._faults: Faults | None = None  # set by aioraft.testing
@@ -214,13 +214,13 @@ class Node(ReplicaCalls[R], ChangesMembers):
         - `name`: the name of this node, such as its pod's. If `data_dir` belongs to a member, the node continues as
           that member. Otherwise it asks the seeds, and the cluster gives it an id, and a vote once it has caught up.
           The cluster then removes a former member of the same name, assuming that its disk is lost.
-        - `seeds`: addresses to ask, the same on all nodes, in the same order. Use names that stay, such as those of
-          pods, not addresses that change.
+        - `seeds`: addresses to ask, the same on all nodes, in the same order. Use stable host names, such as those of
+          pods, not IP addresses that change.
         - `bootstrap_expect`: if there is no cluster yet, the first `bootstrap_expect` seeds form it once they are all
           connected. They may restart meanwhile. Use 1 only for trials: a node that has lost its disk and reaches no
           other one would found a second cluster.
-        - `advertise`: the address under which other nodes reach this one. By default it is the seed whose host is
-          `name`, alone or before a domain.
+        - `advertise`: the address under which other nodes reach this one. By default it is the seed whose host name, or
+          the first label of it, is `name`.
 
         The other arguments are those of `Node`. Raises `ConfigError`.
         """
@@ -325,7 +325,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             batch=has_batch(self._state_machine),
             snapshots=has_snapshot(self._state_machine),
             durable_applied=ask_durable(self._state_machine),
-            objects=True,  # always: only then does the core pass on notes, which carry other nodes' state digests
+            objects=True,  # even without objects, so that the core delivers entries with other nodes' state digests
             faults=self._faults,
             client_socket=self._client_socket,
             metadata=self._metadata,
@@ -348,7 +348,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
     async def aclose(self) -> None:
         """Close the node, after a transfer of its leadership and the end of pending calls.
 
-        1. Locks, elections and ticks are released: the code under them is cancelled, and has half of
+        1. Locks, elections and the ticks of timers are released: the code under them is cancelled, and has half of
            `Config.close_timeout` to end. Then other nodes can take over at once.
         2. New calls raise `NodeClosedError`, and `leading()` ends. A leader transfers leadership to the connected voter
            with the longest log, which saves an election timeout. This takes half of `Config.close_timeout` at most, and
@@ -396,8 +396,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         `make` returns the initial state of a group, and is called on each node that has a copy. It is the class of a
         replicated object, or of a state machine with snapshots. Call `groups` once for each kind, on every node, before
-        or after its start. Until a running node has called it, the groups of this kind lack one copy of their state,
-        and commands of their replicated objects wait.
+        or after its start. Until a running node has called it, that node has no state for the groups of this kind, and
+        commands of their replicated objects wait.
 
         `replicas`: how many nodes have a copy of each new group; None means all. The cluster chooses the nodes,
         and moves the copies when nodes come, go, or are out of reach for `Config.absence_timeout`. Give the same number

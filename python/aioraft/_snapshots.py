@@ -70,7 +70,7 @@ def take(core: Core, machine: StateMachine[Any], capture: Capture) -> None:
 
 
 class _Pump:
-    """Reads an iterable on the event loop, a slice at a time, as fast as the disk writes it."""
+    """Reads an iterable on the event loop, a slice at a time, no faster than the disk writes the chunks."""
 
     def __init__(self, core: Core, capture: Capture, chunks: Iterator[object], loop: asyncio.AbstractEventLoop) -> None:
         self._core = core
@@ -119,7 +119,10 @@ def _start_thread(capture: Capture, serialise: Callable[[], object]) -> None:
 
 
 def _serialise(capture: Capture, serialise: Callable[[], object]) -> None:
-    """Call `serialise`, and write the result to `capture`. Stops early if the capture is over. Runs in a thread."""
+    """Call `serialise`, and write the result to `capture`. Runs in a thread.
+
+    Stops early if the snapshot has failed or the node has ended.
+    """
     try:
         returned: Any = serialise()
         if _is(returned, *_CHUNK):
@@ -205,7 +208,7 @@ def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> Non
     if is_chunked:
         machine.restore(iter(chunks))
         return
-    value = io.BytesIO()  # grows in place, and gives the value away without a copy
+    value = io.BytesIO()  # grows in place, and `getvalue` does not copy the bytes
     for chunk in chunks:
         value.write(chunk)
     machine.restore(value.getvalue())

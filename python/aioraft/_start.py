@@ -97,7 +97,7 @@ async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
                 return bound
         except OSError as error:
             refused = error
-            if error.errno == errno.EADDRINUSE:  # peers that dial the name could reach the other process
+            if error.errno == errno.EADDRINUSE:  # try no other address: peers could dial the other process
                 break
     if refused is not None and refused.errno == errno.EADDRINUSE:
         holders = await asyncio.to_thread(listeners, port)
@@ -196,10 +196,10 @@ class Place:
     identity: int
     """The identity of its data directory."""
     is_new: bool
-    """Whether the data directory lacks this id: it is empty, or is from a cluster that was never formed."""
+    """Whether the data directory does not record this id yet: it is empty, or its cluster was never formed."""
     is_final: bool
-    """Whether a cluster has given the node this place. Otherwise the node is a founder, and may still find a
-    cluster."""
+    """Whether a cluster has given the node this place. Otherwise the node is a founder, and its place changes if it
+    finds an existing cluster."""
 
 
 class Seeds:
@@ -296,7 +296,7 @@ class Seeds:
         """Ask all seeds once for a place for the data directory with this `identity`."""
         if not self._others:
             return None
-        # Not in asyncio's own threads, because each call blocks its thread until the seed answers.
+        # Not in asyncio's default executor, because each call blocks its thread until the seed answers.
         with _Threads(len(self._others)) as threads:
             asked = [asyncio.create_task(self._ask(threads, seed, identity)) for seed in self._others]
             try:

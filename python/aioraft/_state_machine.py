@@ -285,7 +285,8 @@ _REPORT_TIMEOUT_S: Final = 5.0
 _PLAIN: Final = frozenset({bool, bytes, float, int, str, type(None)})
 
 _PARTS_MAX: Final = 1000
-"""Results with more parts are not compared, because that would take too long. 64 bytes of text count as one part."""
+"""Results of `apply` with more elements are not compared, because that would take too long. Every 64 characters or
+bytes of a string count as one element."""
 
 _log = logging.getLogger("aioraft.copies")
 
@@ -405,13 +406,13 @@ def _differs(ours: Sequence[int], theirs: Any) -> bool:
 
 
 def content(value: Any) -> int | None:
-    """Return a digest of a value, or None for types with which equal values can have different digests."""
+    """Return a digest of a value. None if it is too large, or if equal values of its type could get other digests."""
     form = _form(value, [_PARTS_MAX])
     return None if form is None else zlib.crc32(form.encode(errors="replace"))
 
 
 def _form(value: Any, left: list[int]) -> str | None:
-    """Return the same text for equal values of builtin types; None for other types, or more than `left` parts.
+    """Return the same text for equal values of builtin types; None for other types, or more than `left` elements.
 
     The order of a dict does not matter, because a snapshot can change it.
     """
@@ -430,9 +431,9 @@ def _form(value: Any, left: list[int]) -> str | None:
     return f"{kind.__name__}({', '.join(sorted(texts) if kind is dict else texts)})"
 
 
-# How a node without replicated objects encodes a report: as a note, the MessagePack entry in which a node lists the
-# commands of its objects (see `objects._caller`). Here that list is empty. The note is built without msgspec, which may
-# not be installed.
+# A report is sent in a *note*: the MessagePack entry in which a node lists the commands of its replicated objects (see
+# `objects._caller`). A node without objects sends an empty list. It builds the note from the bytes below, because
+# msgspec may not be installed.
 
 _BEGINNING: Final = b"\x85\xa4node\xcf"
 _MIDDLE: Final = b"\xa5knows\x80\xa3new\x80\xa4asks\xc2\xa5state\xc6"
@@ -488,7 +489,7 @@ class ComparedMachine:
 
     def apply_batch(self, entries: Sequence[Entry]) -> Any:
         """Apply several entries. The batch is split after each entry at which the state is compared."""
-        # Replicated time never decreases, so the last entry has the latest.
+        # Replicated time never decreases, so only the last entry's time must be checked.
         if entries[-1].timestamp_ns < self.copies.due_ns and set(map(_kind, entries)) == {APPLICATION}:
             return self._apply_batch(entries)
         results: list[Any] = []

@@ -185,7 +185,7 @@ def troubles_of(status: Status) -> str:
 
 
 NO_LEADER: Final = "there was no leader: is a majority of the members running, and can they reach each other?"
-"""The end of the error message of a call that times out without a leader, in code that has no `Status`."""
+"""The end of the error message if a call times out without a leader. With a `Status`, use `why_no_leader` instead."""
 
 
 def why_no_leader(status: Status) -> str:

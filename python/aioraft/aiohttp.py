@@ -228,8 +228,9 @@ def on_leader(
     has ended or hangs: it may have carried out the request. Without a leader, or without its address, the answer is
     503, with Retry-After.
 
-    Calls such as `propose` work on every node without this decorator. Use it for what the leader does faster, or keeps
-    in memory. Two nodes may briefly both act as the leader: use `propose` or a lock for what must not be done twice.
+    Calls such as `propose` work on every node without this decorator. Use it for work that is faster on the leader, or
+    needs data in the leader's memory. Two nodes may briefly both act as the leader: use `propose` or a lock for work
+    that must not be done twice.
     """
     if handler is None:
         return functools.partial(_on_leader, proxy=proxy, key=key)
@@ -286,8 +287,8 @@ def linearizable(
 ) -> Handler | Callable[[Handler], Handler]:
     """Run a handler once this node has applied everything that was committed before the request.
 
-    What it reads from the state machine before its first await is linearizable. The answer is 503 with Retry-After if
-    no majority confirms this within `Config.read_timeout`.
+    The handler's reads of the state machine before its first await are linearizable. The answer is 503 with Retry-After
+    if no majority confirms the read within `Config.read_timeout`.
     """
     if handler is None:
         return functools.partial(_linearizable, key=key)
@@ -386,7 +387,9 @@ class _Forwarder:
             await self._session.close()
 
     async def pass_on(self, request: web.Request, target: str, is_there: Callable[[], bool]) -> web.StreamResponse:
-        """Forward a request to `target`, and stream the answer back, while data arrives or `is_there` returns true.
+        """Forward a request to `target`, and stream the answer back.
+
+        Gives up once `is_there` returns false and no data has arrived for `_SILENCE_S`.
 
         The answer is 503 if the leader certainly did not get the request, and 502 if it may have carried it out.
         The answer names no addresses: they are only in the log messages.

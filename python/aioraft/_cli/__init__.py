@@ -43,7 +43,7 @@ def commands(typed: Sequence[str] = ()) -> list[Subcommand]:
     """Import the module of the command that `typed` begins with, and return its commands.
 
     Return all commands if `typed` begins with none of them. Scripts and probes call `aioraft` often, and importing
-    all modules takes several times as long as what most commands do.
+    all modules takes several times as long as running most commands.
     """
     named = [module for module, names in _MODULES.items() if typed and typed[0] in names]
     found: list[Subcommand] = []

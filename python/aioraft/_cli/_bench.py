@@ -88,7 +88,7 @@ def _bars(histogram: list[tuple[float, int]]) -> Iterator[str]:
 # The cluster
 
 _Said: TypeAlias = asyncio.Queue[tuple[int, dict[str, Any] | str]]
-"""Messages of the nodes, by their ids. A string is the last error output of a node that has ended."""
+"""A queue of (node id, message). A message that is a string is the last error output of a node that has ended."""
 
 _START_S = 60.0
 _GRACE_S = 60.0

@@ -138,7 +138,7 @@ def seconds(text: str, most: float = _SECONDS_MAX) -> float:
 
 
 def need(*modules: str) -> None:
-    """Raise CommandError if one of `modules`, which come with an extra, is missing."""
+    """Raise CommandError if one of `modules` is not installed. They are optional dependencies, in the extra `cli`."""
     import importlib.util  # most commands do not need it
 
     for module in modules:
@@ -340,7 +340,7 @@ def add_node_arguments(parser: argparse.ArgumentParser, *, timeout: float, json:
 def ask(arguments: argparse.Namespace, call: Callable[[_core.AdminClient, float], T], *, changes: bool) -> T:
     """Call the first node that can be reached, or the leader that it names. Raises CommandError.
 
-    A call that `changes` something is not repeated on another node if it may have been carried out.
+    `changes`: the call changes something. It is then not repeated on another node if it may have been carried out.
     """
     failures: list[str] = []
     connect = connecting(arguments)

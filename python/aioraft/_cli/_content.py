@@ -329,11 +329,11 @@ class _FoundObjects:
                     self._fill(name, {}, table)
                     if name in self.targets:
                         getattr(self.targets[name], table)._restore(keys, values)
-                case _:  # the state machine beside the objects
+                case _:  # the remaining chunks belong to the application's own state machine
                     break
 
     def _begin(self, name: str, versions: Any) -> None:
-        """Create the object, if a ready-made class has exactly these commands."""
+        """Create the object `name` if a ready-made class has exactly the commands that `versions` lists."""
         from aioraft.objects._caller import Methods
 
         for kind in kinds().values():
@@ -342,7 +342,7 @@ class _FoundObjects:
                 self.targets[name] = target
 
     def _fill(self, name: str, fields: dict[str, bytes], *tables: str) -> None:
-        """Set fields. An object with fields or tables that its class lacks is not a ready-made one."""
+        """Set fields of the object `name`. Drop it from `targets` if the ready-made class lacks a field or table."""
         self.names.add(name)
         target = self.targets.get(name)
         if target is None:
@@ -373,7 +373,7 @@ class _FoundObjects:
             yield {"key": key, "value": value, **ends}
 
     def _of_queue(self, target: Any) -> Iterator[Record]:
-        """Return the items of a queue. Leased ones are not done, so they are included."""
+        """Return the items of a queue. Items that a worker has leased are included, since they are not done yet."""
         for number in sorted(target._items):
             priority, item = target._items[number]
             later = {"delay": self._left(target._ends[number])} if number in target._delayed else {}
@@ -616,7 +616,7 @@ class LineError(ValueError):
 
 
 def to_json(value: Any) -> Any:
-    """Convert a decoded value to one that `json` can write. Raises TypeError if there is not a form for it."""
+    """Convert a decoded value to one that `json` can write. Raises TypeError for an unsupported type."""
     match value:
         case None | bool() | int() | str():
             return value

@@ -241,7 +241,7 @@ class Founder(TypedDict):
 
 
 class StoredPeer(TypedDict):
-    """What the node remembers of another one, to detect that the other's data directory was rolled back or copied."""
+    """What the node remembers of a peer, to detect that the peer's data directory was rolled back or copied."""
 
     id: int
     identity: str
@@ -265,7 +265,8 @@ class StoredNode(TypedDict):
     boot: int
     """How many times the node has been started."""
     stage: Literal["unformed", "prepared", "formed"]
-    """How far the cluster is formed, as far as the node knows."""
+    """How far the cluster is formed. "prepared": this node has stored the identities of all founders. "formed": it
+    knows that every founder has stored them."""
     founders: list[Founder]
     peers: list[StoredPeer]
 
@@ -335,7 +336,7 @@ class StoredMembers(TypedDict):
     voters: list[int]
     learners: list[int]
     voters_outgoing: list[int]
-    """The former voters during a change of members, when a majority of these is needed, too. Otherwise empty."""
+    """In a joint configuration: the old voters, of which a majority is needed, too. Otherwise empty."""
     learners_next: list[int]
     """Voters that become learners when the change is complete."""
     auto_leave: bool
@@ -349,7 +350,7 @@ class StoredMember(TypedDict):
     identity: str | None
     """The identity of its data directory; None until it has connected."""
     address: str | None
-    """Where other nodes connect to it; None if it is not in the log, as for founders at first."""
+    """Where other nodes connect to it; None if the log does not have it, as for the founders of a new cluster."""
     metadata: dict[str, str]
 
 
@@ -374,7 +375,7 @@ class Session(TypedDict):
 
     origin: int
     boot: int
-    """The number of the node's start whose commands are applied."""
+    """The boot number of the node: which of its starts has sent these commands."""
     floor: int
     """Commands with a lower sequence number are skipped."""
     applied_ahead: int
@@ -394,7 +395,7 @@ class Snapshot(TypedDict):
     bytes: int
     """The present size of the file."""
     named: bool
-    """Whether the log refers to it: then this snapshot is in use. The next start removes most others."""
+    """Whether the log refers to it: then this snapshot is in use. The next start removes most other files."""
     problem: str | None
     """What is wrong with it; None if it is whole and every checksum is right."""
 
@@ -411,14 +412,14 @@ class Guard(TypedDict):
 
 
 class Report(TypedDict):
-    """The whole report. None stands for what does not exist, or cannot be read."""
+    """The whole report. None means that a value does not exist, or cannot be read."""
 
     data_dir: str
     format: int | None
     locked: bool
     """Whether a running node has the directory open. Then the report shows some moment of the recent past."""
     damage: list[str]
-    """The errors for which a node would not start from the directory. The node would report the first one."""
+    """The errors that would keep a node from starting with this directory. The node would report the first one."""
     node: StoredNode | None
     group: StoredGroup | None
     """The group that `--group` names. Then `hard_state` and everything after it, except for `guard`, are this group's;

@@ -61,8 +61,8 @@ _NOTE_MAX = 200
 """The maximum number of characters in the default note, which contains the path of a program."""
 
 _GRACE_OF_TTL = 0.08
-"""How long a command may take to end when its lock is lost, as a share of the time to live. Then it is killed: the
-lease ends only a tenth of the time to live before another machine can get the lock."""
+"""How long a command may take to end when its lock is lost, as a share of the time to live. Then it is killed,
+because another machine can get the lock a tenth of the time to live after the loss."""
 
 
 def _holding_arguments(parser: argparse.ArgumentParser) -> None:
@@ -141,13 +141,13 @@ def _signals(under: Under) -> Generator[asyncio.Future[int]]:
 
     def take(number: signal.Signals) -> None:
         if under.has_begun:
-            under.is_stopping |= number != signal.SIGHUP  # which often means "reload"
+            under.is_stopping |= number != signal.SIGHUP  # SIGHUP often means "reload"
             under.send(number, from_terminal=number == signal.SIGINT)
         elif not stopped.done():
             stopped.set_result(number)
 
     numbers = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as it is under nohup
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # under nohup it is ignored, and stays so
         numbers.append(signal.SIGHUP)
     for number in numbers:
         loop.add_signal_handler(number, take, number)
@@ -205,11 +205,11 @@ _NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # as shells have them
 
 
 class Under:
-    """Runs `command` under a lock. The child process is forked at once, and executes `command` at `begin`. It ends by
-    itself if this process ends first.
+    """Runs `command` under a lock. The child process is forked at once, and executes `command` when `begin` is
+    called. The child is ended if this process ends first.
 
-    Create it while this process has one thread only. Without a terminal the command gets a process group, so that
-    everything that a script has started ends with it.
+    Create this object while the process has only one thread. Without a terminal the command gets its own process group,
+    so that everything that a script has started ends with it.
     """
 
     def __init__(self, command: list[str], grace: float) -> None:
@@ -253,7 +253,7 @@ class Under:
         return self._reap()
 
     async def end_rest(self, seconds: float) -> None:
-        """If the command was stopped, wait this long for the processes that it has started, and then kill them.
+        """After SIGTERM or SIGINT, wait up to `seconds` for the processes that the command has started, then kill them.
 
         A shell ends at once, while its children may still be at work, or may have missed the signal.
         """
@@ -267,7 +267,7 @@ class Under:
             await asyncio.sleep(_GUARD_POLL_S)
 
     def _has_rest(self) -> bool:
-        with contextlib.suppress(ChildProcessError):  # process 1 of a container inherits them
+        with contextlib.suppress(ChildProcessError):  # as PID 1 of a container, this process must reap the orphans
             os.waitpid(-self._pid, os.WNOHANG)
         try:
             os.killpg(self._pid, 0)
@@ -323,7 +323,7 @@ def _become(command: list[str], reading: int, *, has_group: bool) -> NoReturn:
     try:
         if has_group:
             os.setpgid(0, 0)
-        end_with_parent()  # in case the guard is killed together with the parent
+        end_with_parent()  # in case the `OrphanGuard` is killed together with the parent
         environment = b""
         while part := os.read(reading, 4096):
             environment += part
@@ -344,7 +344,7 @@ def _become(command: list[str], reading: int, *, has_group: bool) -> NoReturn:
 _PR_SET_PDEATHSIG = 1
 
 _GUARD_POLL_S = 0.02
-"""How often to check whether processes of the command have ended: only a parent can wait for that."""
+"""How often to check whether processes of the command have ended. Only their parent could wait for them instead."""
 
 
 class ExitWatch(Protocol):
@@ -377,7 +377,7 @@ else:
 def end_with_parent() -> None:
     """On Linux, have this process get SIGTERM when its parent ends, however that ends.
 
-    The signal can come once for each thread of the parent, because the process is passed from thread to thread.
+    The signal can come once for each thread of the parent, because Linux reparents this process to the next one.
     """
     if sys.platform == "linux":
         import ctypes  # no other command needs it
@@ -386,11 +386,11 @@ def end_with_parent() -> None:
 
 
 class OrphanGuard:
-    """A process that ends the command if their parent ends without having called `close`.
+    """A second child process, which ends the command if the parent of both ends without having called `close`.
 
     `guarded` is a process id, or a negated process group id. It gets SIGTERM, and SIGKILL after `grace` seconds. On
-    Linux the kernel signals the command's first process, and the others get SIGTERM only once that one has ended.
-    Create it while the parent has only one thread.
+    Linux the kernel sends SIGTERM to the command's first process, and the guard sends it to the others only once that
+    process has ended. Create the guard while the parent has only one thread.
     """
 
     def __init__(self, guarded: int, grace: float, *, not_kept: int) -> None:
@@ -438,7 +438,7 @@ def _has_ended_by(guarded: int, deadline: float) -> bool:
 
 
 HOLDERS = 5000
-"""How many holders to ask a node for. More than fit into one answer, so the node sends as many as it can."""
+"""How many holders to ask a node for. This is more than one answer can hold, so the node sends as many as fit."""
 
 
 def _listing_arguments(parser: argparse.ArgumentParser) -> None:

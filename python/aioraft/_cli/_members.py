@@ -373,7 +373,7 @@ def _change(arguments: argparse.Namespace, changes: list[_Change], *, force: boo
     try:
         index, ids = ask(arguments, lambda client, timeout: client.change(changes, timeout, force), changes=True)
     except CommandError as error:
-        # The leader's message has the name of the Python argument.
+        # The leader's message names the Python argument `force`; here the option is `--force`.
         raise CommandError(str(error).replace("; force makes", "; --force makes"), error.status) from error
     if arguments.json:
         sys.stdout.write(json.dumps({"ids": ids, "index": index}) + "\n")
@@ -471,7 +471,7 @@ def _groups_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 class _FoundGroups(NamedTuple):
-    """What one node knows."""
+    """The groups that one node knows."""
 
     node: int
     rows: list[GroupRow]

@@ -180,7 +180,7 @@ def example() -> str:
 
 
 def names_nodes(environment: Mapping[str, str]) -> bool:
-    """Whether the environment says where the nodes are. Then no file is needed."""
+    """Whether environment variables list the members or the seeds. Then no settings file is needed."""
     return any(f"{VARIABLE}NODE_{key}" in environment for key in ("MEMBERS", "SEEDS"))
 
 
@@ -209,8 +209,8 @@ def read_settings(
 
 
 def with_names_of_the_file(error: Exception | str) -> str:
-    """Rewrite an error or warning about the arguments of `Node` and `Config` with the names that the file has for
-    them.
+    """Return the text of an error or warning, with the Python names of settings replaced by their names in the TOML
+    file.
     """
     text = str(error)
     for python, toml in (
@@ -302,7 +302,7 @@ def _fill(section: dict[str, Any], known: Mapping[str, object]) -> dict[str, Any
 
 def _node(node: dict[str, Any]) -> dict[str, Any]:
     members = node.get("members")
-    if isinstance(members, dict):  # TOML has strings as keys
+    if isinstance(members, dict):  # TOML keys are strings, but ids are numbers
         by_text = cast("dict[str, Any]", members)
         node["members"] = {int(key) if key.isdecimal() else key: address for key, address in by_text.items()}
     return node

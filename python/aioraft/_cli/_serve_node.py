@@ -103,7 +103,7 @@ async def _refuse_other_names(request: web.Request, handler: Handler) -> web.Str
 
 @web.middleware
 async def _refuse_other_pages(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Refuse changes by pages of other sites: browsers send some cross-origin requests without a CORS preflight."""
+    """Refuse changes by web pages of other sites: browsers send some cross-origin requests without a CORS preflight."""
     origin = request.headers.get("Origin")
     if request.method not in ("GET", "HEAD") and origin not in (None, f"{request.scheme}://{request.host}"):
         raise web.HTTPForbidden(text=f"a page of {origin} may change nothing here: set http.token, and send it")
@@ -273,7 +273,7 @@ async def _served(node: aioraft.Node[Any], app: web.Application, http: Http) -> 
     At the end it closes `node` as soon as no request needs it any more, or after `DRAIN_S`.
     """
     try:
-        bound = await bind(http.listen, insecure=True)  # `Http` has checked who can connect
+        bound = await bind(http.listen, insecure=True)  # `Http.__post_init__` has checked the address
     except aioraft.ConfigError as error:
         reason = error.__cause__.strerror if isinstance(error.__cause__, OSError) else error
         raise aioraft.ConfigError(
@@ -281,7 +281,7 @@ async def _served(node: aioraft.Node[Any], app: web.Application, http: Http) -> 
             "another address of this machine"
         ) from error
     host, port = bound.getsockname()[:2]
-    # aiohttp may wait twice this long. The node closes earlier, which answers the requests that wait for a majority.
+    # aiohttp may wait for twice `shutdown_timeout`. The node closes earlier, so requests that wait for a majority end.
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=DRAIN_S + node.config.close_timeout)
     try:
         await runner.setup()
@@ -566,7 +566,10 @@ def _is_too_large(arguments: dict[str, Any]) -> bool:
 
 
 def _encoded(result: Any) -> bytes:
-    """Encode the result of a command or query. If msgspec refuses it, use `to_json`: a command is applied already."""
+    """Encode the result of a command or query. If msgspec refuses it, fall back to `to_json`.
+
+    An error would mislead the caller, because the command is applied already.
+    """
     try:
         return msgspec.json.encode(result)
     except (TypeError, ValueError, OverflowError):

@@ -254,7 +254,7 @@ def _failed_groups(node: Watched) -> int:
 
 
 def _authority(node: Watched) -> tuple[int, bool, int]:
-    """Return the sort key of a node that answers: the leader of the newest term knows most."""
+    """Return a sort key that is greatest for the most current node: the leader of the newest term."""
     status = node.answers[-1].status
     return status["term"], status["role"] == "leader", status["commit"]
 
@@ -303,7 +303,7 @@ def _row(member: Member, node: Watched | None, found: Sequence[Watched], best: N
 
 
 def _silent_member(member: Member, found: Sequence[Watched], best: NodeAnswer, now: float) -> Row:
-    """Return the row of a member that does not answer, from what the others know of it."""
+    """Return the row of a member that does not answer, from what the other nodes report about it."""
     asked = next((node for node in found if _is_of(member, node)), None)
     if not member["connected"] or (asked is not None and asked.answers):  # a suspended process stays connected
         silent = Watched(member["address"]) if asked is None else asked

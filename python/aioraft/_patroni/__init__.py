@@ -24,7 +24,7 @@ def patronictl() -> Any:
 
 
 def patroni_raft_controller() -> None:
-    """Run a node of the Raft cluster without PostgreSQL: a third vote beside two machines with PostgreSQL."""
+    """Run a node of the Raft cluster without PostgreSQL: a third voter for two machines with PostgreSQL."""
     daemon = _module("patroni.daemon")
     options = daemon.get_base_arg_parser().parse_args()
     daemon.abstract_main(importlib.import_module(".raft", __package__).Controller, options.configfile)

@@ -2,7 +2,7 @@
 `Companion`, which runs the program.
 
 The program is this module, in a process of its own: a node whose disk was full, or failed, can continue only in a new
-process, and Patroni must not end for that, because it would stop PostgreSQL. `Companion` is in Patroni's process, and
+process, and Patroni must not restart for that, since it would stop PostgreSQL. `Companion` is in Patroni's process, and
 restarts the node's process when it ends. The node's process reads its settings from standard input, and ends when that
 pipe is closed.
 """
@@ -191,8 +191,8 @@ _END_S: Final = 10.0
 
 
 class Companion:
-    """Runs the node's process for as long as this process lives. The pipe between them is closed even if this process
-    is killed.
+    """Runs the node's process for as long as this process lives. The node's process ends when the pipe between the
+    two is closed, which also happens if this process is killed.
     """
 
     def __init__(self, settings: Settings) -> None:
@@ -224,7 +224,7 @@ class Companion:
                 continue
             with contextlib.suppress(OSError, ValueError):  # the process has ended already, or `close` was faster
                 typing.cast(IO[bytes], self._process.stdin).write(self._settings)
-            if self._ending.is_set():  # `close` may have seen only the process before this one
+            if self._ending.is_set():  # `close` may have closed only the previous process's pipe
                 self._end_pipe()
             status = self._process.wait()
             self._end_pipe()

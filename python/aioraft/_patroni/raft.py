@@ -163,9 +163,10 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
 
     @contextlib.contextmanager
     def _demoting(self) -> Iterator[None]:
-        """Let calls succeed again after an error for which Patroni demotes PostgreSQL.
+        """Clear an expired `_held_until` if the body raises `StoreError`, for which Patroni demotes PostgreSQL.
 
-        Patroni demotes only in its loop, in the main thread. Its REST API reads in other threads, and demotes nothing.
+        Otherwise all later calls would fail, too. Only errors in the main thread count, because Patroni demotes only in
+        its loop there. Its REST API reads in other threads, and demotes nothing.
         """
         try:
             yield
@@ -268,7 +269,7 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
 
     def watch(self, leader_version: int | None, timeout: float) -> bool:
         """Sleep until something happens to which Patroni must react, for `timeout` seconds at most."""
-        # If PostgreSQL did not answer, the cycle before has not renewed the key.
+        # Wake up by `_held_until`: if PostgreSQL did not answer, the previous cycle has not renewed the key.
         left_s = max(0.0, self._held_until - steady())
         try:
             return bool(super().watch(leader_version, min(timeout, left_s)))
@@ -338,7 +339,7 @@ def _failsafe(key: Key | None) -> dict[str, str] | None:
 
 
 class Controller(AbstractPatroniDaemon):  # type: ignore[misc]  # Patroni has no types
-    """A daemon that runs a node until SIGTERM, by `patroni.daemon.abstract_main`."""
+    """A daemon that runs a node until SIGTERM. `patroni.daemon.abstract_main` creates and runs it."""
 
     def __init__(self, config: Any, logger: Any) -> None:
         """Start the node. Exit if its settings are wrong: `Companion` would restart the node's process for ever."""

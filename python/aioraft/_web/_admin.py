@@ -304,7 +304,7 @@ async def answer_locks(node: Calls[Any], search: str) -> Answer:
 
 
 async def answer_groups(node: Calls[Any], query: Mapping[str, str]) -> Answer:
-    """Return the first groups with `search` in the name, as this node knows them, and how many there are."""
+    """Return up to `_SHOWN` groups with `search` in the name, as this node knows them, and how many match."""
     if not isinstance(node, Node):
         return in_text(409, _IS_CLIENT)
     order = cast("GroupOrder", query.get("order", "name"))
@@ -374,7 +374,7 @@ def answer_page(mount: str, nodes: Iterable[str]) -> Answer:
 
 
 def _as_source(url: str) -> str:
-    """Return what permits requests to an origin in a Content-Security-Policy."""
+    """Return the source expression with which a Content-Security-Policy permits requests to the origin `url`."""
     # The policy's grammar has no IPv6 addresses, and browsers ignore them. Only the scheme permits such an origin.
     scheme, _, host = url.partition("//")
     return scheme if host.startswith("[") else url
@@ -437,7 +437,7 @@ def member_origins(node: Calls[Any]) -> set[str]:
 def is_own_page(node: Calls[Any], asking: str, others: frozenset[str]) -> bool:
     """Whether the origin `asking` belongs to the cluster, or is one of `others`."""
     known = member_origins(node) | others
-    # On the local machine the same page has several names.
+    # A page that was opened at localhost counts as the one at 127.0.0.1 or [::1].
     return any(asking.replace("//localhost", local, 1) in known for local in ("//localhost", "//127.0.0.1", "//[::1]"))
 
 
@@ -639,7 +639,7 @@ def report(node: Calls[Any]) -> dict[str, Any]:
 
 
 async def holders(node: Calls[Any]) -> list[dict[str, Any]]:
-    """Return the first holders of locks in the cluster, as far as the node knows."""
+    """Return up to `_HOLDERS` holders of locks in the cluster, as far as the node knows."""
     try:
         async with asyncio.timeout(_READY_TIMEOUT_S):
             return [dataclasses.asdict(held) for held in await node.locks(limit=_HOLDERS)]
@@ -709,7 +709,7 @@ class Request:
 class Answer:
     status: int
     body: bytes | AsyncIterator[bytes]
-    """A stream continues until it ends by itself, or its reader is gone."""
+    """The whole body, or a stream, which is sent until it ends or the client disconnects."""
     headers: dict[str, str]
 
 

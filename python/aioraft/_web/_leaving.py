@@ -46,7 +46,7 @@ async def hand_over(node: Calls[Any], *, linger: float = 0.0) -> None:
             await node.transfer_leader(timeout=node.config.close_timeout)
     except RaftError as error:
         number = node.status().id
-        # When all nodes end at the same time, nothing is wrong.
+        # Warn only if another voter is still connected: the transfer also fails when all nodes end at the same time.
         _log.log(
             logging.WARNING if isinstance(node, Node) and _could_hand_over(node) else logging.INFO,
             "node %d leads until it is closed, because no other one has taken over: %s",
@@ -110,7 +110,7 @@ async def _exit_if_disk_fails(node: Calls[Any]) -> None:
     except FatalError as error:
         if error.needs_new_process:
             _log.critical("this process ends, so that its supervisor starts another one for its node")
-            # From a callback, because this task would keep SystemExit as its result.
+            # Raise SystemExit from a callback, because this task would keep the exception as its result.
             asyncio.get_running_loop().call_soon(_exit)
     except RaftError:  # the node was closed before this task ran
         pass

@@ -3,12 +3,12 @@
 
 The table of locks is replicated state. A *claim* in it is a lock that a node holds or waits for. The leader stamps each
 `acquire` and `renew` with replicated time. A claim expires when its time to live (`ttl`) has passed since the last such
-command of its node.
+command of its node. It can end earlier if the node's process has exited (rule L3 in docs/internals.md).
 
-The node does not know this timestamp. It measures on its own clock, from *before* it sent the last applied command. It
-subtracts a margin for clock drift, and time in which the *body*, the code inside the lock's `async with`, can end. The
-rest is the *lease*. So, while its event loop runs, the node treats a lock as lost before another node can get it (rule
-L1 in docs/internals.md).
+The node does not know the leader's timestamp. It measures on its own clock, from *before* it sent the last applied
+command. From the `ttl` it subtracts a margin for clock drift, and time in which the *body*, the code inside the lock's
+`async with`, can end. The rest is the *lease*. So, while its event loop runs, the node treats a lock as lost before
+another node can get it (rule L1).
 
 If a virtual machine is suspended or moved, its clock may stop, too. Once the node has caught up with the log, the table
 shows the loss. So the node also watches the table for each lock that it still holds after a renewal.
@@ -384,7 +384,7 @@ class Claims:
 
         The task is not cancelled, since that would interrupt the closing.
         """
-        if self._core.stopped is not None:  # raises in another event loop, before anything changes
+        if self._core.stopped is not None:  # raises if called from the wrong thread, before anything changes
             return []
         task = asyncio.current_task()
         own = [claim for claim in self._claims.values() if claim.body is not None and claim.body.task is task]
@@ -394,7 +394,7 @@ class Claims:
 
     async def close(self, seconds: float) -> None:
         """Mark all locks as lost, and wait until their bodies have ended, for `seconds` at most."""
-        if self._core.stopped is not None:  # raises in another event loop, before anything changes
+        if self._core.stopped is not None:  # raises if called from the wrong thread, before anything changes
             return
         self._is_closing = True
         claims = list(self._claims.values())
@@ -405,7 +405,7 @@ class Claims:
                     await self._empty.wait()
 
     def keep(self) -> None:
-        """Let locks whose bodies still run expire. Otherwise they would be free as soon as a client has closed."""
+        """Keep a closing client's locks until they expire, if their bodies still run. Closing would free them."""
         if self._claims and self._core.stopped is None:
             self.table.keep_session()
 
@@ -415,7 +415,7 @@ class Claims:
         return LockMetrics(held=held, waiting=max(0, len(self._claims) - held), lost=self._lost)
 
     def clock_ahead_ns(self) -> int:
-        """Return how far this machine's date is ahead of the cluster's."""
+        """Return how far this machine's wall clock is ahead of the cluster's: see `Status.clock_ahead_ns`."""
         ahead_ns: int = self._core.status()["clock_ahead_ns"]
         return ahead_ns
 
@@ -485,7 +485,7 @@ class Claims:
         try:
             claim.releasing = self.table.release(claim.number)
         except RaftError:
-            return None  # the node has ended: the claim expires, or ends at the next start of the node
+            return None  # the node has ended: its claims expire, unless its exit or its next start ends them
         claim.releasing.add_done_callback(_is_applied)
         return claim.releasing
 
@@ -541,7 +541,10 @@ class Claims:
         return renewed_at + max(pause_s, 2 * (self._renewal_sent_at - renewed_at))
 
     def _renewed_since(self) -> Iterator[Callable[[], None]]:
-        """Yield jobs that watch the claims that were renewed since they got their lock. Briefly held ones need none."""
+        """Yield a job that starts `Claim.watch` for each claim that was renewed since it got its lock.
+
+        A lock that is released before its first renewal is never watched.
+        """
         while self._unrenewed:
             claim = next(iter(self._unrenewed.values()))
             if claim.held_at >= self._leases.renewed_at:
@@ -575,12 +578,12 @@ class Claims:
         self._lose(self._leases.extend(sent_at))
 
     def _lose(self, over: Iterable[Lease]) -> None:
-        """Mark the held claims of these leases as lost. For waiting claims, the table decides."""
+        """Mark the held claims of these leases as lost. Waiting claims last as long as the cluster's table has them."""
         for lease in over:
             self._losses.add(_held_under(lease))
 
     def _watch_node(self, change: asyncio.Future[None] | None = None) -> None:
-        """Mark all locks as lost when the node ends: its next start, in another process, releases them."""
+        """Mark all locks as lost when the node ends, because its next start can release them before they expire."""
         if change is None or _is_applied(change):
             with contextlib.suppress(RaftError):
                 self._core.wait_leadership(self._core.leadership[0]).add_done_callback(self._watch_node)

@@ -22,7 +22,7 @@ __all__ = [
 
 
 class Grant:
-    """What a lock gives to the body under it."""
+    """A held lock, as `async with` returns it: its fencing token, and whether it was lost."""
 
     def __init__(self, name: str, claim: Claim, body: Body) -> None:
         """`claim` has the lock."""
@@ -260,8 +260,8 @@ class Election:
 
     @paced_iterator
     def leaders(self) -> LeaderChanges:
-        """Iterate over the leaders: first the one that is known now, then each change. Nodes that only observe can use
-        it, too.
+        """Iterate over the leaders: first the one that is known now, then each change. This also works on nodes that
+        do not take part in the election.
 
         Raises `NodeClosedError` or `FatalError` at once if the node is not running.
         """

@@ -98,7 +98,7 @@ class Cron:
     def after(self, last: int) -> int:
         for found in self._cronsim(self._expression, self._at(last)):
             tick = round(found.timestamp()) * _SECOND
-            if tick > last:  # in the hour that autumn repeats, cronsim returns the time of the first one
+            if tick > last:  # in the repeated hour after daylight saving time, cronsim may return a past time
                 return tick
         raise ConfigError(f"cron({shown(self._expression)}): there is no such day within 50 years")
 
@@ -136,10 +136,10 @@ class _Record:
     """The last tick that was claimed under one name. In the cluster's table it only grows (rule L2 in
     docs/internals.md).
 
-    If the date is set back, the timer continues in a new record until the date has reached that last tick again. Ticks
-    that have run already must not run again. So each tick of the new record carries a number, `worked_s`: all ticks in
-    that many seconds before the former record's last tick have run. The number is stored as the fraction of a second
-    in the tick's time, which `cron` does not need.
+    If the date (the wall clock) is set back, the timer continues in a new record until the date has reached that last
+    tick again. Ticks that have run already must not run again. So each tick of the new record carries a number,
+    `worked_s`: all ticks in that many seconds before the former record's last tick have run. The number is stored in
+    the nanoseconds of the tick's time, which are otherwise 0, because `cron` ticks at whole seconds.
     """
 
     def __init__(self, claim: Claim) -> None:
@@ -152,8 +152,8 @@ class _Record:
 class Tick:
     """A tick that only this node has claimed. The work is the body of its `async with`.
 
-    The body is cancelled when the node loses the lock behind the timer. The cancellation ends with the `async with`,
-    without an exception: the code after it continues, and the node waits for its turn again. Other cancellations are
+    The body is cancelled when the node loses the lock behind the timer. The `async with` catches this cancellation,
+    and raises nothing: the code after it continues, and the node waits for its turn again. Other cancellations are
     not caught.
 
     The tick is done when the body has ended, even with an exception. If the node dies, is cancelled or loses the lock
@@ -210,7 +210,7 @@ class Timer(AsyncIterator[Tick]):
     """Iterates over the ticks that this node claims. Made by `Node.every` and `Node.cron`, on every node alike.
 
     The holder of the lock behind the timer gets all ticks, as long as it asks for the next one. The other nodes wait,
-    and one of them takes over when the holder leaves its loop. The iteration ends when the node is closed, and raises
+    and one of them takes over when the holder stops iterating. The iteration ends when the node is closed, and raises
     `FatalError` when the node has stopped by itself. Only one task at a time may iterate.
     """
 
@@ -247,7 +247,7 @@ class Timer(AsyncIterator[Tick]):
         """Wait until a tick is due and this node has claimed it.
 
         If this is cancelled, another node takes over at once, and the next call waits in line again. A tick that was
-        just being claimed then counts as one whose node has died.
+        just being claimed is then treated as if its node had died: see `missed`.
         """
         if self._is_asked:
             raise ReentrantCallError(f"two tasks wait for the timer {self._name!r} at once: make one for each")
@@ -293,7 +293,7 @@ class Timer(AsyncIterator[Tick]):
         record = _Record(claim)
         self._records.append(record)
         if len(self._records) == 1:  # the other records' locks are lost with it
-            # A weak reference, so that a timer that is dropped with its loop can release the lock.
+            # A weak reference, so that `__del__` can release the lock when the program drops the timer.
             claim.on_lost = functools.partial(_call, weakref.WeakMethod(self._lost))
         token, is_done = await self._ask(record, 0)
         if self._makes_up and token and not is_done:
@@ -315,7 +315,7 @@ class Timer(AsyncIterator[Tick]):
                     claim.number, at, self._schedule.is_replicated, is_done, self._keep_ns
                 )
             except AppliedWithoutResultError:
-                continue  # no other node can have claimed it: asking again only reads
+                continue  # no other node can have claimed the tick, so a repeated command only returns the result
             self._now = (now, steady_ns())
             return token, was_done
         raise self._gone()
@@ -416,7 +416,7 @@ class Timer(AsyncIterator[Tick]):
             if goes_on:
                 self._rest(self._ttl)
             else:
-                self._let_go()  # the program probably leaves its loop, too: let another node take over at once
+                self._let_go()  # the program probably leaves its `async for`: let another node take over at once
         return was_cancelled
 
     # The lock behind the timer
@@ -430,7 +430,7 @@ class Timer(AsyncIterator[Tick]):
 
     def _rest(self, seconds: float | None) -> None:
         """Release the lock if the next tick is not requested within `seconds`, because then the program has left its
-        loop. None cancels such a release.
+        `async for`. None cancels such a release.
         """
         if self._idle is not None:
             self._idle.cancel()
@@ -445,7 +445,7 @@ class Timer(AsyncIterator[Tick]):
             self._records.pop().claim.give_up()
 
     def __del__(self) -> None:
-        """Release the lock at once when a loop was left by `break` and its timer is dropped."""
+        """Release the lock at once when the timer is dropped, as after a `break` from its `async for`."""
         for record in getattr(self, "_records", ()):
             with contextlib.suppress(RuntimeError):  # the event loop is closed
                 self._claims.loop.call_soon_threadsafe(record.claim.give_up)  # garbage is collected on any thread

@@ -79,7 +79,7 @@ class ConfChangeError(RawError):
 
 class RequestSnapshotDroppedError(RawError):
     """No snapshot was requested: there is no leader, this node leads, its last entry is from an earlier term, or
-    one is already requested.
+    an earlier request is still pending.
     """
 
 

@@ -10,14 +10,14 @@ prices.put("bolt", 0.25)
 
 docs/sync.md says which programs this is for, and how it behaves.
 
-Deadlines, which `timeout=None` removes where a call takes `timeout`:
+Calls have these deadlines. If a call takes `timeout`, None removes its deadline.
 
-- `connect`, `lock`, `semaphore`, `ready`, `wait_for_leader`, `snapshot`, `Queue.get` and `Queue.wait_for_room` have one
-  of 10 seconds. Their asynchronous forms have none.
+- `connect`, `lock`, `semaphore`, `ready`, `wait_for_leader`, `snapshot`, `Queue.get` and `Queue.wait_for_room` wait
+  10 seconds at most. Their asynchronous forms have no deadline.
 - Other calls have the deadlines in `Config`: 10 seconds for proposals and reads.
 - The first call also connects. Connecting has the deadline of `connect`, not that of the call.
 - Entering an `election`, its `leader()` and `resign()`, iterations, `wait_stopped()`, and the start of a node with
-  `name=` have none. Ctrl-C, or `close()` from another thread, ends them.
+  `name=` have no deadline. Ctrl-C, or `close()` from another thread, ends them.
 
 `_names` has the classes. `_wrapping` makes their blocking methods from asynchronous ones, which run in an event loop on
 a thread of its own.

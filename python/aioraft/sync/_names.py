@@ -112,7 +112,7 @@ class Commits(Steps[Entry], of=_entries.Commits):
 
 
 class Tick(Bodies["Tick"], of=_timer.Tick):
-    """As `aioraft.coordination.Tick`. Its body is not cancelled when another node ticks: look at `lost`."""
+    """As `aioraft.coordination.Tick`. Its body is not cancelled when another node takes over: check `lost`."""
 
     scheduled = value(_timer.Tick, lambda tick: tick.scheduled)
     token = value(_timer.Tick, lambda tick: tick.token)
@@ -168,7 +168,7 @@ class Lock(Bodies[Grant]):
 
 
 class Election(Bodies[Grant]):
-    """As `aioraft.coordination.Election`. The body learns of a lost leadership as it does of a lost `Lock`.
+    """As `aioraft.coordination.Election`. A lost leadership is reported as for a `Lock`, by `Grant.lost`.
 
     `with` waits without a deadline until this process is elected.
     """
@@ -285,7 +285,7 @@ class Calls(Proxy, Generic[R]):
     @overload
     def object(self, kind: type[Replicated], name: str) -> Any: ...
     def object(self, kind: Any, name: str) -> Any:
-        """Return the replicated object called `name`, with blocking commands and queries. Replaces `Dict.on`.
+        """Return the replicated object called `name`, with blocking commands and queries. Use it instead of `Dict.on`.
 
         `kind` is its class as the nodes have it, such as `Dict[float]`. For the exact types of your own classes see
         `Blocking`.
@@ -632,7 +632,7 @@ def proxy_of_state(per_process: PerProcess, group: _groups.Group[Any]) -> Any:
 
 
 def without_mark(kind: Any) -> Any:
-    """Return the class that the nodes use, with its type parameters."""
+    """Return `kind` without the base `Blocking`: the class that the nodes use, with its type parameters."""
     origin = typing.get_origin(kind) or kind
     if not isinstance(origin, type) or not issubclass(origin, Blocking):
         return kind

@@ -1,7 +1,7 @@
 """Makes blocking methods from asynchronous ones, which run in a `LoopThread`: an event loop on a thread of its own.
 `_names` applies `blocking` and similar functions to each method.
 
-With a `Proxy`, any thread can use an object on the loop's thread, its target. A method of the proxy calls the target's
+A `Proxy` lets any thread use its *target*, an object on the loop's thread. A method of the proxy calls the target's
 method of the same name on that thread. If the result can be used only there, it gets a proxy as well.
 
 The caller puts its call into a `CallQueue`, which wakes the loop, and waits for a plain lock, which signals can
@@ -91,7 +91,7 @@ class Runner:
     """A client or a node in one process, with the thread of its event loop."""
 
     def __init__(self, make: Callable[[], Service], *, connects: bool) -> None:
-        """`connects` is true for a client, which its first call starts."""
+        """`connects` is true for a client: it is started by its first call."""
         self._make = make
         self._connects = connects
         self.service = make()
@@ -205,8 +205,8 @@ def _proxy_for(kind: type) -> type[Proxy] | None:
 class Steps(Proxy, Iterator[T]):
     """Iterates over the items of an asynchronous iterator. Only one thread at a time may use it.
 
-    It waits for the next item without a deadline, until the client or node is closed. Ctrl-C interrupts the wait. An
-    item that has just arrived is then the next one.
+    It waits for the next item without a deadline, until the client or node is closed. Ctrl-C interrupts the wait. If
+    an item arrives at that moment, the next call returns it.
     """
 
     def __init__(self, per_process: PerProcess, find: Callable[[Any], Any]) -> None:
@@ -410,7 +410,7 @@ def _limited(method: Callable[..., Any]) -> Callable[[tuple[Any, ...], dict[str,
 
 def _waits_for_ever(method: Callable[..., Any]) -> bool:
     timeout = inspect.signature(method).parameters.get("timeout")
-    # A replicated object's command, which has `made_by`, uses its own argument `timeout` for other things.
+    # Commands and queries of replicated objects have `made_by`. A `timeout` in their signature is the user's own.
     return timeout is not None and timeout.default is None and not hasattr(method, "made_by")
 
 
@@ -537,7 +537,7 @@ class LoopThread:
         self._thread: threading.Thread | None = None
         self._closing = asyncio.Event()
         self._calls: set[_Call] = set()
-        self._inbox: CallQueue  # those of `_calls` that the loop has not started; made with the loop
+        self._inbox: CallQueue  # the calls that the loop has not started yet; set by `_begin`
         self._beginning = threading.RLock()  # held only for a moment; reentrant for signal handlers
         self._is_closed = False
         self.is_over = False

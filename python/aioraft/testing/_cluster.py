@@ -237,7 +237,8 @@ class Cluster(Generic[R]):
     async def crash(self, number: int) -> None:
         """End node `number` as if its process were killed: it keeps only what it had fsynced.
 
-        Its calls fail with `FatalError`. Returns when the node has ended.
+        Its calls fail with `FatalError`. Returns when the node has ended. The process itself continues, so the node's
+        locks are not released at once, as `Config.release_locks_on_exit` would do after a real kill.
         """
         node = self._nodes[self._known(number)]
         core = node._running

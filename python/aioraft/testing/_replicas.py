@@ -564,7 +564,7 @@ class Clocks:
         return found
 
     def _of_datetime(self) -> dict[str, Callable[..., Any]]:
-        """Return what replaces the methods of `datetime`. `today` reads `time.time`."""
+        """Return substitutes for the methods of `datetime`. `today` needs none, because it calls `time.time`."""
         real_now, real_utcnow = (_attributes(datetime.datetime)[name] for name in ("now", "utcnow"))
 
         def now(kind: type[datetime.datetime], tz: datetime.tzinfo | None = None) -> datetime.datetime:
@@ -648,7 +648,8 @@ def reorder_sets(state: object, rng: random.Random) -> int:
     for one in list(_sets(state, looked_at)):
         elements = list(one)
         rng.shuffle(elements)
-        # The dict keeps the hashes, so that no code of the application runs, and could fail, once the set is empty.
+        # The dict stores the hashes, so refilling the emptied set calls no `__hash__` of the application, which could
+        # raise.
         shuffled = dict.fromkeys(elements)
         fillers = [object() for _ in range(rng.choice(FILLERS))]
         one.clear()

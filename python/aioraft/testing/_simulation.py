@@ -32,7 +32,7 @@ APART: Final = 1.5 * 86_400.0
 """Seconds between the initial clocks of two nodes with consecutive ids, up to a third more or less."""
 
 SPEEDS: Final = (1, 60, 3600)
-"""The speeds of the nodes' clocks, so that a second, or a day, has passed on one node and not on another."""
+"""The speeds of the nodes' clocks. They differ so much that the nodes disagree on whether a second or a day is over."""
 
 TRANSCRIPT_LINES: Final = 40
 
@@ -248,7 +248,7 @@ class Simulation(Generic[R]):
         except Disagreement as found:
             raise self._error(found, program.seed, is_over=figures is not None) from found.cause
         except RaftError:
-            # A node that kept stopping is missing at the end, which `World` reports as an error of its own.
+            # `World` raises this if a node is down at the end. If the state machine kept stopping it, report that.
             if program.judge.last_stop is None:
                 raise
             raise self._error(program.judge.last_stop, program.seed) from program.judge.last_stop.cause

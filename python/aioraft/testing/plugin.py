@@ -173,7 +173,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
-    """Called by pytest: a simulation that has passed runs again in another process, with one of its seeds only."""
+    """Called by pytest: a simulation that has passed runs again in another process, for its first seed only."""
     __tracebackhide__ = True
     used = USED.get(item)
     if used is None or used.seed is None or not isinstance(item, pytest.Function):

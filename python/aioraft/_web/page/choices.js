@@ -1,6 +1,6 @@
 // Choices that this browser remembers: the colours, and how far back the plots go.
 
-// Calls `chosen` with the present value, and again whenever the reader chooses another one.
+// Calls `chosen` with the present value, and again whenever the user chooses another one.
 export function choose(fieldset, chosen) {
   const key = `aioraft-${fieldset.id}`;
   const inputs = [...fieldset.querySelectorAll("input")];

@@ -1,5 +1,5 @@
-// The groups of the cluster. There may be thousands, so the page asks for the first hundred: one of the nodes or, if some
-// groups are only on other nodes, all of them.
+// The groups of the cluster. There may be thousands, so the page requests only the first hundred. It asks one node, or
+// all nodes if some groups have no copy on that one.
 
 import { choose } from "./choices.js";
 import { bytes, count } from "./format.js";
@@ -60,7 +60,7 @@ export class Groups {
   }
 }
 
-// A node knows the figures of the groups of which it has a copy.
+// Merges the nodes' answers. For each group it prefers a node with a copy: only such a node has the group's figures.
 function merged(answers, figure) {
   const rows = new Map();
   for (const group of answers.flatMap(({ groups }) => groups)) {

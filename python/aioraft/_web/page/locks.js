@@ -1,4 +1,4 @@
-// Who holds locks. The nodes always send the first hundred. If there are more, or the reader searches, the page asks
+// Who holds locks. The nodes always send the first hundred. If there are more, or the user searches, the page asks
 // one of the nodes.
 
 const LISTED_MAX = 100;
@@ -36,7 +36,7 @@ export class Locks {
       this.answer = answer.ok ? { ...await answer.json(), text } : null;
     } catch (error) {
       if (error.name === "AbortError") return;
-      this.answer = null; // until a node answers, `find` searches what the nodes send
+      this.answer = null; // until a node answers, `find` searches the locks in the nodes' event streams
     }
     this.changed();
   }

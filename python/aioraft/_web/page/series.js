@@ -48,7 +48,7 @@ function commitAt(samples, at) {
 function latencies(nodes, bounds_s, first, last, width_s) {
   const counts = Array.from({ length: last - first + 1 }, () => new Array(bounds_s.length + 1).fill(0));
   for (const sample of nodes.flat()) {
-    // A sample is about the second before it, so it counts for two points if they are a second apart.
+    // A sample covers the second before it. If the points are one second apart, it counts for two of them.
     const begin = Math.ceil(sample.at / width_s) - first;
     for (let place = begin; place <= begin + (width_s > 1 ? 0 : 1); place += 1) {
       sample.latencies.forEach((count, bucket) => { if (counts[place]) counts[place][bucket] += count; });
@@ -57,7 +57,7 @@ function latencies(nodes, bounds_s, first, last, width_s) {
   return counts;
 }
 
-// As exact as the buckets are. For latencies above the last bound it returns that bound.
+// Estimates a quantile from a histogram. For latencies above the last bound it returns that bound.
 function quantile(bounds_s, counts, part) {
   const wanted = part * counts.reduce((sum, count) => sum + count, 0);
   if (!wanted) return null;

@@ -4,8 +4,8 @@ const RETRY_MS = 1000;
 const SILENCE_MS = 3500; // a node sends its state every second
 const LOOK_MS = 10000;
 const KEPT_S = 930; // a little more than the plots show
-const OFFSETS = 60; // messages whose times are compared with this browser's clock
-const CLOCK_SET_S = 1; // a larger difference is a clock that was set
+const OFFSETS = 60; // how many recent messages are used to estimate the offset of a node's clock
+const CLOCK_SET_S = 1; // if the offset grows by more than this, a clock was set
 const ENDED = ["closed", "stopped"];
 
 // The time of this browser's clock, to which the times of all nodes are converted.
@@ -68,7 +68,7 @@ export class Streams {
 
   open(url) {
     if (this.streams.has(url)) return;
-    // `id` is the last node whose state it sent, and `sends` the one whose state it sends now.
+    // `id` is the node whose state came last on this stream. `sends` is the same, but null while no state comes.
     const stream = { url, isUp: false, id: null, sends: null, downSince: now_s() };
     this.streams.set(url, stream);
     this.connect(stream);
@@ -134,8 +134,8 @@ export class Streams {
 
   receive(stream, state) {
     stream.heardAt = Date.now();
-    // The nodes' clocks may differ, so all times are converted to this browser's. The fastest message is most exact, but
-    // only among the last ones: clocks drift, and are set.
+    // The nodes' clocks may differ, so all times are converted to this browser's. The message with the least delay
+    // gives the best offset. Only recent messages count, because clocks drift, and are set.
     const newest_s = stream.heardAt / 1000 - state.now;
     const isSet = newest_s - Math.min(...stream.offsets_s) > CLOCK_SET_S;
     stream.offsets_s = [...(isSet ? [] : stream.offsets_s), newest_s].slice(-OFFSETS);
@@ -172,7 +172,7 @@ function peersOf({ role, peers }) {
   return ENDED.includes(role) ? peers.map((peer) => ({ ...peer, connected: null })) : peers;
 }
 
-// After a reconnection, a node sends its earlier samples again.
+// Appends the newer samples without duplicates: after a reconnection, a node sends its earlier samples again.
 function joined(samples, newer) {
   if (!newer.length) return samples;
   const oldest = newer.at(-1).at - KEPT_S;

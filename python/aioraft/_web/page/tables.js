@@ -1,4 +1,4 @@
-// Tables that change in place, so that what a reader has selected stays selected.
+// Tables that change in place, so that text that the user has selected stays selected.
 
 export function text(element, value) {
   if (element.textContent !== value) element.textContent = value;

@@ -49,7 +49,7 @@ function ofClient({ newest: { node }, leader, history, names }, gone) {
   };
 }
 
-// A node that has ended no longer knows how the others are.
+// A node that has ended no longer knows the state of the others.
 function ofEnded({ live, names }, gone) {
   const ids = live.map(({ node }) => node.id);
   return {
@@ -121,8 +121,8 @@ function votersOf(members) {
   return { voters, quorum: Math.floor(voters.length / 2) + 1 };
 }
 
-// Whether a member follows the leader, so that its vote counts. That this page reaches a node does not mean that the
-// leader does.
+// Whether a member follows the leader, so that its vote counts. The leader may be cut off from a node that this page
+// can reach.
 function follows(id, { streams, leader, lead, reporter }) {
   const own = streams.live(id)?.node;
   if (own && own.leader !== leader) return false;

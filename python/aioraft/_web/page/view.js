@@ -6,7 +6,7 @@ import { hasEnded } from "./streams.js";
 import { verdict } from "./verdict.js";
 
 const UNNAMED = "default"; // the name of a cluster by default
-const LAG_OF_A_BUSY_NODE = 5000; // entries that are on their way at some ten thousand proposals a second
+const LAG_OF_A_BUSY_NODE = 5000; // entries; at tens of thousands of proposals a second, so many are in flight
 
 export function view(streams) {
   const states = [...streams.received.values()].map(({ state }) => state);
@@ -40,8 +40,8 @@ export function view(streams) {
   };
 }
 
-// How current a state is. In the same term the leader knows most, and then a node with a leader. A node that has ended
-// knows less than any other.
+// Ranks a state by how current it is. Within a term, the leader ranks highest, then a node that knows the leader. A
+// node that has ended ranks lowest.
 function knows(state) {
   const { term, leader, role } = state.node;
   if (hasEnded(state)) return -1;
@@ -81,7 +81,7 @@ function nodeOf(member, cluster) {
   if (own) {
     // Entries that its disk lacks, as the leader knows, and entries that its application has not applied.
     const lag = (unsent ?? 0) + Math.max(0, own.commit - own.python_applied);
-    // Only other nodes that run: those that are gone have rows of their own.
+    // Running peers that this node is not connected to. A peer that is down is reported in its own row.
     const apart = own.peers.filter(({ id, connected }) => !connected && streams.runs(id)).map(({ id }) => id);
     const health = own.role === "stopped" ? ["bad", "has stopped: see its log"]
       : own.role === "closed" ? ["bad", "is closed"]
@@ -114,8 +114,8 @@ function asReported(peer, reporter, { live, names }) {
   return { isUp: false, health: ["bad", trouble ?? "does not answer"] };
 }
 
-// Each node remembers the leaders since its start. Together they know more than the youngest. Of each leader it returns
-// `until`, when the last node lost it: Infinity if it still leads, null if that is not known.
+// Merges the nodes' lists of leaders: each node remembers only those since its own start. Each leader gets `until`, the
+// time at which the last node lost it as its leader: Infinity if it still leads, null if that is not known.
 function leaderships(known, streams) {
   const terms = new Map();
   for (const { node, leaderships: reported } of known) {
