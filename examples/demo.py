@@ -66,7 +66,7 @@ class Process:
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
                 limit=2**24,
-                start_new_session=True,  # Ctrl-C reaches only the demo, which then stops this
+                start_new_session=True,  # Ctrl-C reaches only the demo, which then stops this process
             )
 
     async def messages(self) -> Any:
@@ -340,7 +340,7 @@ async def play(lines: list[str], folder: pathlib.Path, out: pathlib.Path | None)
             stopping = asyncio.gather(showing, *(process.stop() for process in processes), return_exceptions=True)
             try:
                 await asyncio.shield(stopping)
-            except asyncio.CancelledError:  # Ctrl-C, while they end
+            except asyncio.CancelledError:  # Ctrl-C, while the processes end
                 await stopping
                 raise
         return demo.verdict()

@@ -63,7 +63,7 @@ class Accounts(aioraft.StateMachine[int]):
                 self.db.rollback()
                 raise
         except sqlite3.Error as error:
-            # Other exceptions are the command's result on every replica. This disk fails alone: OSError stops the node.
+            # Only this replica's disk has failed, so this must not become the command's result: OSError stops the node.
             raise OSError(f"{self.path}: {error}") from error
         return int(balance)
 

@@ -1,8 +1,8 @@
 """A timer for a whole cluster: `python examples/global_timer.py --seconds 20`
 
 Three processes run the same loop, `replica()`, and each tick falls to one of them. Meanwhile they are killed at random,
-one at a time, and started again. At the end every interval has had its tick, and only one. What a process was working
-at when it was killed is worked at again, under the same token.
+one at a time, and started again. At the end every interval has had its tick, and only one. If a process is killed
+during a tick, that tick runs again, with the same token.
 """
 
 from __future__ import annotations
