@@ -1,4 +1,4 @@
-"""What holds for all tests: a marker for each folder, disks that fail, and signals as a terminal has them."""
+"""Setup for all tests: a marker for each folder, fixtures for failing disks, and a working SIGINT handler."""
 
 from __future__ import annotations
 
@@ -22,14 +22,15 @@ FOLDERS = {
     "documents": "README, docs and examples, run as they are written",
     "processes": "nodes in processes of their own, which are killed, frozen and starved",
 }
-"""What each folder's tests touch, the cheapest first."""
+"""The subject of each folder's tests, cheapest folder first."""
 MARKERS = {
     "nightly": "left out unless AIORAFT_NIGHTLY=1: another case of what a cheaper test shows, or the test of a measurement",
     "once_each(*names)": "of its parameters' combinations `make test` runs one for each value of these, and `make nightly` all",
 }
 
-# Before the tests are imported, which take their settings from it. What Hypothesis tries is the same at each `make test`,
-# which so fails for what was changed only. `make nightly` tries something else each time, and prints how to have it again.
+# This must run before the tests are imported, because they take their settings from the profile. In `make test`,
+# Hypothesis always tries the same examples, so only a change of the code can cause a new failure. In `make nightly` it
+# tries new examples, and prints how to reproduce a failure.
 hypothesis.settings.register_profile("aioraft", derandomize=not NIGHTLY, deadline=None, print_blob=True)
 hypothesis.settings.load_profile("aioraft")
 
@@ -51,8 +52,8 @@ def disks(shim: pathlib.Path, tmp_path: pathlib.Path, monkeypatch: pytest.Monkey
 def pytest_configure(config: pytest.Config) -> None:
     for marker, meaning in (FOLDERS | MARKERS).items():
         config.addinivalue_line("markers", f"{marker}: {meaning}")
-    # A shell starts what it runs in the background with SIGINT ignored; the programs under test would inherit that, and
-    # never see the Ctrl-C that they are tested with.
+    # A shell starts background jobs with SIGINT ignored. The programs under test would inherit that, and miss the
+    # Ctrl-C that tests send.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -65,7 +66,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             folder = item.path.relative_to(HERE).parts[0]
             item.add_marker(folder)
             costs[item] = cheapest_first.index(folder)
-    # The longest first: at the end, only short tests are left to share among the workers.
+    # Run the most expensive folders first, so that the workers have only short tests to share at the end.
     items.sort(key=lambda item: -costs.get(item, 0))
     names_a_test = any("::" in argument for argument in config.args)
     if not NIGHTLY and not names_a_test:
@@ -88,7 +89,7 @@ def of_the_night(items: list[pytest.Item]) -> list[pytest.Item]:
         for value, item in cases:
             of_value[value].append(item)
         for turn, same in enumerate(of_value.values()):
-            # Each value with another of the parameters beside it.
+            # Rotate, so that each value runs with a different combination of the other parameters.
             chosen = same[turn % len(same)]
             left_out += [item for item in same if item is not chosen]
     return left_out

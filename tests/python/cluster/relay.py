@@ -1,4 +1,4 @@
-"""`Relay`: a way to a node that a test can cut."""
+"""`Relay`: a proxy between clients and a node, which a test can cut."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 
 
 class Relay:
-    """Carries what clients and one node say to each other. Clients come to a Unix socket, so they go nowhere else."""
+    """Forwards connections to one node. It listens on a Unix socket, because such clients do not switch nodes."""
 
     def __init__(self, path: pathlib.Path, address: str) -> None:
         self.url = f"unix:{path}"
@@ -20,7 +20,7 @@ class Relay:
         self._open: set[asyncio.StreamWriter] = set()
 
     def cut(self) -> None:
-        """End all connections, and carry no other before `heal`."""
+        """Abort all connections, and refuse new ones until `heal` is called."""
         self.is_cut = True
         for writer in self._open:
             writer.transport.abort()

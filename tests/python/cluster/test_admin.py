@@ -26,7 +26,7 @@ from web_servers import SERVERS
 
 pytestmark = [
     pytest.mark.parametrize("server", SERVERS),
-    # uvicorn still uses what websockets has deprecated.
+    # uvicorn still uses a deprecated API of websockets.
     pytest.mark.filterwarnings("ignore::DeprecationWarning:websockets"),
     pytest.mark.filterwarnings("ignore::DeprecationWarning:uvicorn"),
 ]
@@ -36,7 +36,7 @@ DEADLINE = ClientTimeout(total=DEADLINE_S)
 
 
 def alone(members: dict[int, str] | None = None) -> aioraft.Node[int]:
-    """A cluster of one node, or one that waits for the others."""
+    """Return a single-node cluster or, with `members`, a node whose peers do not run."""
     return aioraft.Node(
         id=1,
         members=members or {1: "127.0.0.1:7401"},
@@ -111,7 +111,7 @@ async def test_events_tell_what_was_and_what_is_new_and_end_with_the_application
                     break
             assert [one["leader"] for one in event["leaderships"]][-1] == 1
             assert len(event["samples"]) <= 1
-        assert [event async for event in events][-1:] != [None]  # it ends: nothing hangs
+        assert [event async for event in events][-1:] != [None]  # the stream ends instead of hanging
         response.close()
 
 
@@ -270,7 +270,7 @@ async def test_groups_are_found_by_kind_and_name(server: str) -> None:
 
 @pytest.mark.asyncio
 async def test_a_browser_can_tell_clients_apart(server: str) -> None:
-    """Their ids are above 2^53, where JavaScript rounds numbers."""
+    """Client ids are above 2^53, where JavaScript rounds numbers."""
     node = alone()
     async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
         await node.ready()
@@ -315,7 +315,7 @@ async def test_commands_change_who_leads_and_who_is_a_member(server: str) -> Non
         assert "node 2" in answer["error"]
         assert (await ask("leader", {"too": 2}))[0] == 400
         assert (await ask("leader", ["x" * 70_000]))[0] == 400
-        assert (await ask("leader", {"\ud800": 2}))[0] == 400  # half a character
+        assert (await ask("leader", {"\ud800": 2}))[0] == 400  # a lone surrogate
         assert (await ask("members", {"changes": [{"remove": 2}]}))[0] == 200
         assert await ask("leader", {"to": 1}) == (200, {"leader": 1})
 
@@ -370,6 +370,6 @@ async def test_the_page_and_its_files_are_there(server: str) -> None:
         assert 'data-mount="/raft/"' in page
         assert all(f'"{file}"' in page for file in ("dashboard.js", "dashboard.css", "icon.svg"))
         files = {file.name for file in (importlib.resources.files("aioraft._web") / "page").iterdir()}
-        for file in files - {"dashboard.html"}:  # its scripts import each other
+        for file in files - {"dashboard.html"}:  # the page's scripts import each other
             async with session.get(url + file) as response:
                 assert response.status == 200, file

@@ -1,4 +1,4 @@
-"""Clients, which are no nodes: they can do what nodes can, and go on when theirs is gone."""
+"""Clients have the same calls as nodes, and switch to another node when their host (the node that serves them) ends."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from waiting import until
 pytestmark = pytest.mark.asyncio
 
 SESSION_S = 5.0
-"""The shortest that a session may last."""
+"""The shortest allowed `session_ttl`."""
 
 
 class OutOfStock(Exception):
-    """One of an application's own."""
+    """An exception that the application defines."""
 
 
 @dataclasses.dataclass
@@ -37,7 +37,7 @@ class Sum:
 
 
 class Told(Adder):
-    """Can be asked, and returns what is no builtin type."""
+    """An `Adder` with queries, and with results that are not of built-in types."""
 
     def apply(self, entry: aioraft.Entry) -> Any:
         match entry.data:
@@ -60,13 +60,13 @@ class Told(Adder):
 
 
 def total(node: aioraft.Node[int]) -> int:
-    """What it has applied, read without asking anybody."""
+    """Return the node's local total, without a read barrier."""
     assert isinstance(node.state_machine, Adder)
     return node.state_machine.total
 
 
 async def host_of(client: aioraft.Client) -> int:
-    """Wait until the client can say which node proposes for it."""
+    """Wait until the client is connected to exactly one node, and return that node's id."""
 
     def hosts() -> list[int]:
         return [peer.id for peer in client.status().peers if peer.connected]
@@ -75,11 +75,11 @@ async def host_of(client: aioraft.Client) -> int:
     return hosts()[0]
 
 
-# The same as on a node
+# The same calls as on a node
 
 
 async def use(cluster: aioraft.Calls[int]) -> list[Any]:
-    """What a program does that does not care whether it is a node."""
+    """Make calls that nodes and clients share, and return their results."""
     seen: list[Any] = [await cluster.propose(b"1"), await cluster.propose_many([b"2", b"3"])]
     for data in (b"fail", b"none left"):
         with pytest.raises(aioraft.ApplyError) as raised:
@@ -180,7 +180,7 @@ async def test_commits_go_on_without_a_gap(raft_cluster: RaftCluster) -> None:
             await client.propose(str(number).encode())
         async with asyncio.timeout(DEADLINE):
             assert [int((await anext(commits)).data) for _ in range(100)] == list(range(100))
-            waiting = asyncio.create_task(anext(commits))  # at a node that has all of it
+            waiting = asyncio.create_task(anext(commits))  # the client has read the whole log, so this waits
             await client.propose(b"7")
             assert (await waiting).data == b"7"
 
@@ -260,7 +260,7 @@ async def test_an_expired_session_says_so(raft_cluster: RaftCluster, tmp_path: p
         session, held = client.id, asyncio.get_running_loop().create_future()
         holding = asyncio.create_task(hold())
         await held
-        with cluster.pause_loop(1):  # what is proposed now is applied, and its result does not arrive
+        with cluster.pause_loop(1):  # the other nodes apply the next proposal, but its result is held back
             proposing = asyncio.create_task(client.propose(b"2", timeout=None))
             await until(lambda: total(cluster.nodes[1]) == 2, "it to be applied")
             relay.cut()
@@ -276,7 +276,7 @@ async def test_an_expired_session_says_so(raft_cluster: RaftCluster, tmp_path: p
         await until(lambda: client.id != session, "its new id")
 
 
-# Sockets for the processes of one machine
+# Unix sockets
 
 
 def alone(path: Any) -> aioraft.Node[int]:
@@ -328,7 +328,7 @@ async def test_what_is_too_long_fails_by_itself_and_other_calls_go_on(raft_clust
         assert client.id == session
 
 
-# Its life
+# Starting and closing
 
 
 async def test_what_is_wrong_is_said_before_anything_is_opened() -> None:
@@ -445,7 +445,7 @@ async def test_a_node_forgets_commands_for_which_clients_no_longer_wait(raft_clu
 
 
 async def test_a_free_lock_is_had_through_every_node(raft_cluster: RaftCluster) -> None:
-    """A client goes over from a follower to the leader as soon as it hears of that one."""
+    """A client switches from a follower to the leader as soon as it knows the leader."""
     async with raft_cluster(3, Adder) as cluster:
         await cluster.leader()
         for node in cluster.nodes:

@@ -1,4 +1,4 @@
-"""Replicated objects at a client, which has none of their state."""
+"""Replicated objects used through a client, which has no copy of their state."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ async def test_of_concurrent_commands_only_those_fail_that_would_stop_the_nodes(
 async def test_long_commands_and_cancelled_ones_hold_up_no_others(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         jobs = Queue[str].on(client, "jobs")
-        # Together they are longer than a question may be.
+        # Together, these commands exceed the size limit of one query.
         items = ["x" * 60_000] * 200 + ["y" * 100_000]
         cancelled, *puts = (asyncio.create_task(jobs.put(item)) for item in ["never", *items])
         await asyncio.sleep(0)
@@ -237,7 +237,7 @@ async def test_clients_through_a_rolling_upgrade(tmp_path: pathlib.Path) -> None
 
 
 async def until_sent(it: New, most: int) -> None:
-    """The last voter may not have said yet what it knows."""
+    """Call `limit` until it is sent. The last voter may not have reported its commands yet."""
     async with asyncio.timeout(DEADLINE):
         while True:
             try:
@@ -247,7 +247,7 @@ async def until_sent(it: New, most: int) -> None:
 
 
 class Notes(aioraft.Replicated):
-    """Has a command in its second version."""
+    """An object whose command `note` has two versions."""
 
     size: int = 0
 

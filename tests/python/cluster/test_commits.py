@@ -29,7 +29,7 @@ async def test_a_wait_cancelled_before_and_after_the_entry_arrives_loses_nothing
     waiting = asyncio.create_task(anext(commits))
     await settle()
     core.read_gate.set_result(None)
-    waiting.cancel()  # the entry was on its way
+    waiting.cancel()  # the read that returns the entry is about to finish
     with pytest.raises(asyncio.CancelledError):
         await waiting
     core.read_gate = None
@@ -93,16 +93,15 @@ async def test_a_reader_that_stops_costs_nothing(tmp_path: pathlib.Path) -> None
 
     async with Cluster(1, Forgetful, config=config, data_dir=tmp_path) as cluster:
         (node,) = cluster.nodes
-        await fill(node)  # so that every buffer has its size
+        await fill(node)  # warm up, so that all buffers reach their full size
         readers = [node.commits() for _ in range(100)]
         await node.propose(b"first")
         for reader in readers:
             assert (await anext(reader)).data == b"first"
         before = resident_bytes()
         await fill(node)
-        assert (
-            resident_bytes() - before < count * size / 4
-        )  # the log's index is a twentieth; one reader's queue were all
+        # The log's index grows by a twentieth of the data. A queue for even one reader would hold all of it.
+        assert resident_bytes() - before < count * size / 4
         for reader in readers:
             assert (await anext(reader)).data == bytes(size)
 

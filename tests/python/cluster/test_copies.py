@@ -1,4 +1,4 @@
-"""Nodes compare their copies of the state, and say so when they differ."""
+"""Nodes compare their copies of the state, and report differences."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ pytestmark = pytest.mark.asyncio
 
 @pytest.fixture(autouse=True)
 def at_each_entry(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Compare at every entry, in the place of some every 20 seconds."""
+    """Compare the copies at every entry, instead of about every 20 seconds."""
     monkeypatch.setattr(_copies, "PERIOD_NS", 1)
 
 
 class Doubling(Adder):
-    """The next build, which one node runs already."""
+    """A newer build with different results, which only one node runs."""
 
     def apply(self, entry: aioraft.Entry) -> int:
         return super().apply(entry) and super().apply(entry)
@@ -42,7 +42,7 @@ class DoublingBatches(BatchAdder):
 
 
 class Quiet(Kept):
-    """Returns the same whatever its state is, and can say what that is."""
+    """Always returns None, so only `state_digest` can show a difference."""
 
     factor = 1
 
@@ -128,7 +128,7 @@ async def test_all_nodes_say_that_one_has_another_state(
 
 
 class Odd(Kept):
-    """Returns what has no end, and has a digest that fails."""
+    """Returns a list that contains itself, and raises in `state_digest`."""
 
     def apply(self, entry: aioraft.Entry) -> Any:
         endless: list[Any] = []
@@ -226,7 +226,7 @@ async def test_the_row_that_differs_is_named_and_of_several_none() -> None:
 
 
 async def test_what_is_the_same_is_found_to_be(tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture) -> None:
-    """Also behind snapshots, and where a setting or the order of a hash table is each node's own."""
+    """Equal copies also compare equal after a restore, and when local settings or hash orders differ between nodes."""
 
     def make() -> Objects:
         return Objects(
@@ -256,6 +256,6 @@ async def test_a_copy_that_is_the_same_again_is_told(tmp_path: pathlib.Path) -> 
     async with Cluster(3, kinds, data_dir=tmp_path) as cluster:
         while not all(node.status().difference for node in cluster.nodes):
             await cluster.nodes[0].propose(b"1")
-        await cluster.restart(3)  # with the same program, and the log from its beginning
+        await cluster.restart(3)  # it now runs the same build as the others, and replays the whole log
         while any(node.status().difference for node in cluster.nodes):
             await cluster.nodes[0].propose(b"1")

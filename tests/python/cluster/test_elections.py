@@ -1,4 +1,4 @@
-"""Node.election: one leads, everybody can see who, and the next one follows at once."""
+"""Node.election: one candidate leads, all nodes can see which, and a successor takes over at once."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def test_everybody_sees_who_leads(raft_cluster: RaftCluster) -> None:
                 await until(lambda: cluster.nodes[1]._held is not None, "the other to stand")
                 waiting = asyncio.ensure_future(anext(leaders))
                 await asyncio.sleep(0)
-                waiting.cancel()  # which loses nothing
+                waiting.cancel()  # the iterator must not lose a change of the leader
                 await one.resign()
                 second = await place.arrivals.get()
                 newest = await anext(leaders)
@@ -73,7 +73,7 @@ async def test_everybody_sees_who_leads(raft_cluster: RaftCluster) -> None:
 async def test_who_resigns_ends_quietly_and_can_stand_again(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         election = cluster.nodes[0].election("one", ttl=LONG_S)
-        await election.resign()  # it does not lead
+        await election.resign()  # has no effect: this candidate does not lead
         place = Place()
         for _ in range(3):
             leading = asyncio.create_task(lead(election, place))
@@ -113,11 +113,11 @@ async def test_observers_end_with_their_node(raft_cluster: RaftCluster) -> None:
             election.leaders()
 
 
-# In the shape that other systems have
+# `LeaderElection`, the plug-in for frameworks
 
 
 class Watcher:
-    """A task that works where this process leads."""
+    """A task for `LeaderElection` that records its start and its stops."""
 
     def __init__(self) -> None:
         self.checker: LeadershipChecker | None = None

@@ -1,4 +1,4 @@
-"""Errors of aioraft that a handler lets through: the same answers from aiohttp and from FastAPI."""
+"""aiohttp and FastAPI send the same responses for errors of aioraft that a handler does not catch."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from web_servers import running, running_on_uvicorn
 
 pytestmark = [
     pytest.mark.asyncio,
-    # uvicorn still uses what websockets has deprecated.
+    # uvicorn still uses a deprecated API of websockets.
     pytest.mark.filterwarnings("ignore::DeprecationWarning:websockets"),
     pytest.mark.filterwarnings("ignore::DeprecationWarning:uvicorn"),
 ]
@@ -30,12 +30,12 @@ pytestmark = [
 Work = Callable[[], Awaitable[object]]
 DEADLINE = ClientTimeout(total=DEADLINE_S)
 PLACE = "10.0.0.2:7400"
-"""What errors name, and answers do not."""
+"""An internal address. Errors contain it, and responses must not."""
 
 
 @contextlib.asynccontextmanager
 async def on_aiohttp(work: Work, **settings: Any) -> AsyncIterator[str]:
-    """An application whose handler does `work`, and has begun its answer before that at /begun."""
+    """Serve an application whose handlers call `work`. The handler of /begun first sends a part of its response."""
 
     async def handle(_: web.Request) -> web.Response:
         return web.json_response(await work())
@@ -56,7 +56,7 @@ async def on_aiohttp(work: Work, **settings: Any) -> AsyncIterator[str]:
 
 @contextlib.asynccontextmanager
 async def on_fastapi(work: Work, **settings: Any) -> AsyncIterator[str]:
-    """The same."""
+    """Like `on_aiohttp`, with FastAPI."""
     app = FastAPI(lifespan=aioraft.asgi.lifespan(alone(), **settings))
 
     @app.get("/")
@@ -79,7 +79,7 @@ SERVERS = pytest.mark.parametrize("serve", [on_aiohttp, on_fastapi])
 
 
 def raising(*errors: Exception) -> Work:
-    """What fails in another way each time."""
+    """Return a function that raises the next of `errors` at each call."""
     left = iter(errors)
 
     async def work() -> object:
@@ -89,7 +89,7 @@ def raising(*errors: Exception) -> Work:
 
 
 def of(kind: type[aioraft.RaftError]) -> aioraft.RaftError:
-    """An error as aioraft raises it, which has changed nothing where it can say so."""
+    """Return an error of this type. If the type takes a flag for the outcome, the flag means "not committed"."""
     sentence = f"node 2 ({PLACE}) does not answer"
     if issubclass(kind, (aioraft.AppliedWithoutResultError, aioraft.ApplyError, aioraft.Compacted)):
         return kind(sentence, 7)
@@ -162,7 +162,7 @@ async def test_without_a_majority_it_says_when_to_come_again() -> None:
 
 @web.middleware
 async def own(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """What an application has that handles errors by itself."""
+    """An application's own middleware, which handles errors of aioraft."""
     try:
         return await handler(request)
     except aioraft.RaftError as error:

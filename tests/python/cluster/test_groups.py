@@ -1,4 +1,4 @@
-"""Node.groups: which groups there are, on every node, and what happens to calls that cannot work."""
+"""Node.groups: creating, listing and removing groups on every node, and the errors of calls that cannot succeed."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from waiting import until
 pytestmark = pytest.mark.asyncio
 
 
-# Which groups there are
+# Creating, listing and removing groups
 
 
 async def test_a_group_is_created_once_however_many_open_it(raft_cluster: RaftCluster) -> None:
@@ -164,7 +164,7 @@ async def test_a_kind_is_given_once_with_what_makes_its_state(raft_cluster: Raft
 
 
 class Durable(Kept):
-    """A state that would be kept elsewhere."""
+    """A state machine that claims to be durable itself, which groups do not allow."""
 
     def durable_applied(self) -> None: ...
 
@@ -221,11 +221,11 @@ async def test_nodes_with_a_state_go_on_without_one_that_has_none(raft_cluster: 
         assert await other.propose(b"1") == 2
 
 
-# What a failure of the state does
+# A state machine that fails
 
 
 class Breaking(Kept):
-    """Its `apply` raises what is not the same on all replicas."""
+    """Its `apply` raises an `OSError`. Such an error may differ between replicas, so it stops the copy."""
 
     def apply(self, entry: aioraft.Entry) -> int:
         if entry.data == b"break":
@@ -240,7 +240,7 @@ async def test_a_state_that_fails_stops_its_group_only(raft_cluster: RaftCluster
         with pytest.raises(aioraft.ApplyError) as refused:
             await one[0].propose(b"fail")
         assert isinstance(refused.value.__cause__, ValueError)
-        assert await one[0].propose(b"1") == 1  # an error that all replicas have is a result
+        assert await one[0].propose(b"1") == 1  # a deterministic error is only a result: the group continues
         stopped = r"no such device.* this node's copy of group 'one' of 'sums' has stopped: .* start the node again"
         for group in one:
             with pytest.raises(aioraft.FatalError, match=stopped):
@@ -267,7 +267,7 @@ async def test_without_a_majority_open_and_remove_end_with_their_deadline(raft_c
             ) as caught:
                 await call("cellar", timeout=0.1)
             assert isinstance(caught.value, TimeoutError)
-        assert (await here.open("lobby", timeout=0.1)).name == "lobby"  # this node knows it
+        assert (await here.open("lobby", timeout=0.1)).name == "lobby"  # this node already has the group
         cluster.heal()
         assert await (await here.open("cellar")).state.say("hello") == 1
 
@@ -297,7 +297,7 @@ async def test_calls_before_the_start_and_after_the_end_of_a_node(raft_cluster: 
         await rooms.open("lobby")
     async with node:
         lobby = await rooms.open("lobby")
-        async with lobby:  # a group can be used like a node, and ends with it
+        async with lobby:  # like a node, a group is a context manager, but it ends only with its node
             assert await lobby.state.say("hello") == 1
         assert await lobby.state.say("still here") == 2
         waiting = asyncio.ensure_future(lobby.wait_stopped())

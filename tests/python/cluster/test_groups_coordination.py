@@ -37,7 +37,7 @@ async def test_locks_of_a_group_are_its_own_and_end_with_the_node(raft_cluster: 
         assert {holder.name for holder in await one[1].locks()} == {"it", "head"}
         assert await two[1].locks() == []
         async with two[1].lock("it", timeout=DEADLINE), cluster.nodes[1].lock("it", timeout=DEADLINE):
-            pass  # others have locks of this name
+            pass  # the same name in another group is a different lock
         with pytest.raises(aioraft.LockTimeoutError):
             async with one[1].lock("it", timeout=0):
                 pass
@@ -65,7 +65,7 @@ async def test_time_passes_in_a_group(raft_cluster: RaftCluster) -> None:
         jobs = await open_on_all(groups_of(cluster.nodes, "jobs", Queue[str]), "one")
         await jobs[0].state.put("sweep")
         first = await jobs[1].state.get(lease=0.1)
-        second = await jobs[2].state.get(lease=DEADLINE, timeout=DEADLINE)  # once the lease of the first one is over
+        second = await jobs[2].state.get(lease=DEADLINE, timeout=DEADLINE)  # returns when the first lease has expired
         assert (first.item, second.item) == ("sweep", "sweep")
         assert second.lease > first.lease
 

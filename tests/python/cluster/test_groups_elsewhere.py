@@ -60,7 +60,7 @@ async def test_a_client_uses_groups_as_nodes_do(raft_cluster: RaftCluster) -> No
         rooms, sums = groups_of(cluster.nodes, "rooms", Room), groups_of(cluster.nodes, "sums", Kept)
         from_afar, sums_from_afar = client.groups("rooms", Room), client.groups("sums", Kept)
         opened = await asyncio.gather(*(from_afar.open("lobby") for _ in range(5)))
-        assert len(set(map(id, opened))) == 1  # and one connection
+        assert len(set(map(id, opened))) == 1  # all callers share one object, and thus one connection
         lobby = opened[0]
         assert sorted(await asyncio.gather(*(lobby.state.say("hello") for _ in range(50)))) == list(range(1, 51))
         assert await (await rooms[1].open("lobby")).state.say("welcome") == 51
@@ -85,7 +85,7 @@ async def test_a_client_keeps_its_lock_in_a_group_when_its_host_ends(raft_cluste
             )
             assert not grant.lost
             async with client.lock("door", timeout=DEADLINE_S):
-                pass  # another lock: that of the first group
+                pass  # a different lock, which belongs to the first group
 
 
 async def test_a_client_learns_that_a_group_was_removed(raft_cluster: RaftCluster) -> None:
@@ -95,14 +95,14 @@ async def test_a_client_learns_that_a_group_was_removed(raft_cluster: RaftCluste
         lobby = await rooms.open("lobby")
         await lobby.state.say("hello")
         await rooms.remove("lobby")
-        await rooms.remove("lobby")  # there is none any more
+        await rooms.remove("lobby")  # removing it again is no error
         with pytest.raises(aioraft.FatalError, match="the group was removed, with its state"):
             await lobby.state.say("is anybody there?")
         assert await (await rooms.open("lobby")).state.read() == []
 
 
 async def test_a_client_that_has_removed_a_group_opens_a_new_one(raft_cluster: RaftCluster) -> None:
-    """Its former connection to the group may not know of the removal yet."""
+    """The client's old connection to the group may not have noticed the removal yet."""
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         groups_of(cluster.nodes, "rooms", Room)
         rooms = client.groups("rooms", Room)
@@ -123,7 +123,7 @@ async def test_connections_to_removed_groups_are_not_kept(raft_cluster: RaftClus
             with pytest.raises(aioraft.FatalError):
                 await lobby.commits(after=0).__anext__()
         assert len(there._connections._open) <= 16
-        assert len(kinds) == 1  # what is known of a class is kept for ever
+        assert len(kinds) == 1  # a class per group would leak: schemas of classes are cached for ever
 
 
 async def test_a_command_of_a_client_does_not_wait_for_a_node_that_is_lost(raft_cluster: RaftCluster) -> None:
@@ -131,7 +131,8 @@ async def test_a_command_of_a_client_does_not_wait_for_a_node_that_is_lost(raft_
         first, *others = cluster.nodes
         here = await first.groups("rooms", Room).open("lobby")
         await here.ready()
-        lost, other = sorted(others, key=lambda node: node.id == here.status().leader)  # no election adds an entry
+        # `lost` is a follower, so its crash causes no election, which would add an entry.
+        lost, other = sorted(others, key=lambda node: node.id == here.status().leader)
         groups_of([other], "rooms", Room)
         lobby = await client.groups("rooms", Room).open("lobby")
         with pytest.raises(aioraft.ProposalTimeoutError):
@@ -195,7 +196,7 @@ async def test_closing_a_client_ends_its_groups(raft_cluster: RaftCluster) -> No
         with pytest.raises(aioraft.NodeClosedError):
             await lobby.state.say("hello")
         async with (await rooms[0].open("lobby")).lock("door", timeout=DEADLINE_S):
-            pass  # it was released
+            pass  # closing the client released the lock
 
 
 # Copies on some nodes
@@ -298,7 +299,7 @@ async def test_open_returns_no_copy_that_is_moving_away(raft_cluster: RaftCluste
 
 
 def is_settled_on(groups: list[aioraft.Groups[Any]], number: int) -> bool:
-    """Whether that node has copies, and each group has three."""
+    """Whether node `number` has a copy of some group, and each group has three copies."""
     of_groups = [copies(groups, name) for name in NAMES]
     return any(number in nodes for nodes in of_groups) and all(len(nodes) == 3 for nodes in of_groups)
 
@@ -325,7 +326,7 @@ async def test_wrong_numbers_of_copies(raft_cluster: RaftCluster, replicas: Any)
 
 
 async def test_a_lease_in_a_group_elsewhere_is_no_longer_than_the_session(raft_cluster: RaftCluster) -> None:
-    """Otherwise its holder would work on when the cluster has given the lock to another one."""
+    """Otherwise the holder would keep working after its session has expired and another holder has the lock."""
     async with raft_cluster(1, Adder) as cluster, cluster.connect(session_ttl=7) as client:
         groups_of(cluster.nodes, "rooms", Room)
         lobby = await client.groups("rooms", Room).open("lobby")

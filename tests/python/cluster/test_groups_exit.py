@@ -15,7 +15,7 @@ from waiting import until
 
 
 class Late(Adder):
-    """Applies slowly, so that there is something left when the log of `node` is closed. That ends the program."""
+    """Applies slowly, so that entries remain when `node` has stopped. It then raises `SystemExit`."""
 
     node: aioraft.Node[int] | None = None
 

@@ -30,7 +30,7 @@ def former(node: aioraft.Node[int], data_dir: pathlib.Path, members: dict[int, s
 
 
 async def refusal(node: aioraft.Node[int], by: int) -> None:
-    """Wait until another node refuses this one, because its log is too short."""
+    """Wait until node `by` refuses `node`, because the log of `node` is too short."""
     reason = "starts without what it had on its disk before (it had written batch "
     await until(lambda: reason in (node.members()[by].trouble or ""), "the refusal")
 
@@ -48,10 +48,10 @@ async def test_a_copy_that_lacks_entries_of_a_group_is_refused(
         data_dir, older = tmp_path / f"node-{last.id}", tmp_path / "older"
         shutil.copytree(data_dir, older)
         await opened[2].propose(b"1")
-        await last.aclose()  # the others learn at the latest now what its disk holds
-        assert first.status().commit == index  # the cluster's own log would not give the copy away
+        await last.aclose()  # by now the other nodes know how much this node has written
+        assert first.status().commit == index  # the first group's log alone would not show that the copy is old
 
-        for _ in range(3):  # each start writes to its log, which does not help
+        for _ in range(3):  # each start adds to the old copy's log, but it must still be refused
             async with former(last, older, members) as copy:
                 await refusal(copy, first.id)
         async with former(last, data_dir, members) as last:

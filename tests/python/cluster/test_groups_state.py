@@ -1,4 +1,4 @@
-"""Node.groups: each group's own log, leader and state, which restarts, failures and changes of members do not lose."""
+"""Node.groups: each group has its own log, leader and state, and survives restarts, failures and membership changes."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ async def leader_of(copies: Sequence[aioraft.Group[Any]]) -> int:
 
 
 async def total(groups: aioraft.Groups[K], name: str) -> int:
-    """Return the sum that this node's copy of a group has, with everything committed."""
+    """Return the total of this node's copy of a group, after a read barrier."""
     group = await groups.open(name)
     await group.read_barrier()
     return group.state.total
 
 
-# Its own log and leader
+# Each group's own log and leader
 
 
 async def test_each_group_has_a_log_and_its_readers(raft_cluster: RaftCluster) -> None:
@@ -145,7 +145,7 @@ async def test_a_copy_starts_from_its_last_snapshot(raft_cluster: RaftCluster, t
 async def test_a_node_that_was_away_catches_up_in_every_group(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
-    """Also if the log of the groups, and that of the first one, no longer have what it lacks."""
+    """It also catches up if the groups' logs, including the first group's, are compacted beyond its last entry."""
     async with raft_cluster(3, Kept, data_dir=tmp_path, config=COMPACTING) as cluster:
         rooms, sums = groups_of(cluster.nodes, "rooms", Room), groups_of(cluster.nodes, "sums", Counting)
         for name in ("one", "two", "removed", "again"):
@@ -160,7 +160,7 @@ async def test_a_node_that_was_away_catches_up_in_every_group(
             await cluster.nodes[0].propose_many([b"1"] * 100)
         for name in ("removed", "again"):
             await sums[1].remove(name)
-        await cluster.nodes[0].read_barrier()  # until then, it knows the removed groups
+        await cluster.nodes[0].read_barrier()  # until then, node 1 may still list the removed groups
         assert await (await sums[0].open("again")).propose(b"40") == 40
         for copy in (cluster.nodes[0], cluster.nodes[1], sums[0]["one"], sums[1]["one"]):
             await copy.snapshot()
@@ -207,7 +207,7 @@ async def test_a_copy_that_has_stopped_goes_on_after_a_restart(
 async def test_a_node_that_starts_with_many_groups_has_them_at_once(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
-    """Their states are made in between of other work, the wanted ones first."""
+    """The node creates the groups' states in batches between other work. A requested group gets its state first."""
     made: list[Kept] = []
 
     def make() -> Kept:

@@ -1,4 +1,4 @@
-"""`propose(key=)`: of all calls with one key one is applied, whoever makes them.
+"""`propose(key=)`: of all calls with the same key, from any node or client, only one is applied.
 
 Tests rule S1 of docs/internals.md.
 """

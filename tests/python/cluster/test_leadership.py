@@ -1,4 +1,4 @@
-"""aioraft.Leadership and Term: the newest wins, and a term's body ends with it."""
+"""aioraft.Leadership and Term: iterators yield only the newest leadership, and a term's end cancels its body."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def test_leadership_is_latched() -> None:
     core.lead(1, 1, leading=False)
     core.lead(2, 3, leading=False)
     assert await anext(changes) == aioraft.Leadership(2, 3)
-    core.lead(2, 3, leading=True)  # caught up: no change of leader
+    core.lead(2, 3, leading=True)  # only `leading` changes, which is no change of the leader
     waiting = asyncio.create_task(anext(changes))
     await settle()
     assert not waiting.done()
@@ -88,7 +88,7 @@ async def test_a_cancellation_from_elsewhere_passes_through() -> None:
         await task
 
     entered.clear()
-    task = asyncio.create_task(body())  # both at once: the other one wins
+    task = asyncio.create_task(body())  # the term ends and the task is cancelled at once: the cancellation wins
     await entered.wait()
     await settle()
     core.lead(2, 2, leading=False)

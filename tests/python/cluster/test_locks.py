@@ -1,4 +1,4 @@
-"""Node.lock and Node.semaphore: who gets them and when, and that nothing is left of those who gave up."""
+"""Node.lock and Node.semaphore: the order of grants, and that abandoned waits leave no claims behind."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from waiting import until
 pytestmark = pytest.mark.asyncio
 
 LONG_S = 1000.0
-"""A lease that ends in no test: what is free again was released."""
+"""A lease longer than any test: a lock that becomes free was released, and has not expired."""
 
 
 async def hold(node: aioraft.Node[int], place: Place) -> None:
-    """Hold it until cancelled."""
+    """Hold the lock until cancelled."""
     async with node.lock("one", ttl=LONG_S) as grant:
         with place.taken(grant):
             await for_ever()
@@ -84,10 +84,10 @@ async def test_a_thousand_are_served_in_the_order_in_which_they_came(raft_cluste
         async with cluster.nodes[0].lock("one"):
             waiting = [asyncio.create_task(work(cluster.nodes[number % 3])) for number in range(1000)]
             await until(lambda: in_line(*cluster.nodes) == 1001, "all to stand in line")
-            # Each node keeps its claims in the order in which they have come in the log.
+            # Each node keeps its claims in the order of the log.
             came = {node.id: list(node._held._claims) for node in cluster.nodes if node._held is not None}
         await asyncio.gather(*waiting)
-        assert came[1].pop(0) == 1  # the one that they waited for
+        assert came[1].pop(0) == 1  # the claim that held the lock first
         assert served == came
 
 
@@ -101,7 +101,7 @@ async def test_a_lock_that_is_not_had_in_time_is_a_timeout_and_leaves_nothing(ra
                         pytest.fail("two hold it")
                 assert isinstance(raised.value, TimeoutError)
             assert in_line(other) == 0
-        async with other.lock("one", ttl=LONG_S, timeout=0):  # free, so it needs no waiting in line
+        async with other.lock("one", ttl=LONG_S, timeout=0):  # the lock is free, so no time is needed to wait
             pass
 
 
@@ -123,7 +123,7 @@ async def test_a_cancelled_acquire_leaves_nothing(raft_cluster: RaftCluster, is_
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = cluster.nodes
         await assert_free(one)
-        for turns in (0, *(2**power for power in range(12))):  # from before it is sent to long after it is had
+        for turns in (0, *(2**power for power in range(12))):  # cancel from before the request until after the grant
             async with beside(*[hold(other, place := Place())] if is_taken else []):
                 if is_taken:
                     await place.arrivals.get()
@@ -175,7 +175,7 @@ async def test_nothing_goes_on_once_nothing_is_held(raft_cluster: RaftCluster) -
 
 @pytest.mark.parametrize("comes", ["before", "after"])
 async def test_a_result_that_comes_with_the_loss_does_not_save_the_body(comes: str) -> None:
-    """In Python 3.11, `asyncio.wait_for` returns such a result and drops the cancellation."""
+    """In Python 3.11, `asyncio.wait_for` returns a result that arrives with a cancellation, and drops the latter."""
     loop = asyncio.get_running_loop()
     begun = loop.create_future()
 
@@ -233,7 +233,7 @@ async def test_what_a_cancelled_body_waits_for_can_clean_up() -> None:
     assert await working
 
 
-# Ends of nodes
+# Nodes that close or crash
 
 
 async def test_a_node_that_closes_hands_on_what_it_holds(raft_cluster: RaftCluster) -> None:
@@ -266,7 +266,7 @@ async def test_a_task_that_closes_its_node_under_a_lock_is_told_so(raft_cluster:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = cluster.nodes
         lock = one.lock("one", ttl=LONG_S)
-        grant = await lock.__aenter__()  # as an exit stack, or code with `acquire` and `release`, has it
+        grant = await lock.__aenter__()  # entered without `async with`, as an exit stack does
         with pytest.raises(aioraft.LockLostError, match="the lock 'one' is lost: the task that holds it has closed"):
             await one.aclose()
         assert one.status().role == "closed"
@@ -277,7 +277,7 @@ async def test_a_task_that_closes_its_node_under_a_lock_is_told_so(raft_cluster:
         await one.aclose()
 
         await other.lock("one").__aenter__()
-        await other.__aexit__(KeyError, KeyError(), None)  # an exception of the body's own comes first
+        await other.__aexit__(KeyError, KeyError(), None)  # the body's own exception takes precedence
         assert other.status().role == "closed"
 
 
@@ -322,7 +322,7 @@ async def test_a_node_frees_nothing_for_a_former_start_in_its_own_process(
         again._metadata = {"start": "2"}
         monkeypatch.setattr(cluster, "_node", lambda _: again)
         await cluster.restart(1)
-        # The node writes its metadata into the log by itself, and would have freed the lock before that.
+        # The node proposes its metadata at its start. If it freed the lock, it would do so before that.
         await until(lambda: again.status().metadata == {"start": "2"}, "the node to describe itself")
         assert [holder.token for holder in await again.locks()] == [token]
 
@@ -342,7 +342,8 @@ async def test_a_semaphore_has_so_many_holders(raft_cluster: RaftCluster) -> Non
         await asyncio.gather(*(work(node) for node in cluster.nodes for _ in range(3)))
         assert place.most == 3
         shared = cluster.nodes[0].semaphore("some", 2)
-        async with shared as one, shared as other, cluster.nodes[0].lock("some"):  # which is another thing
+        # A lock is independent of a semaphore with the same name.
+        async with shared as one, shared as other, cluster.nodes[0].lock("some"):
             assert one is not other
 
 
@@ -370,7 +371,7 @@ async def test_what_is_wrong_is_said_at_once(raft_cluster: RaftCluster) -> None:
 async def test_a_lock_as_factories_make_them(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = (DistributedLock("one", node, timeout=0, lifetime=LONG_S) for node in cluster.nodes)
-        for _ in range(2):  # one object, again and again
+        for _ in range(2):  # the same object can be entered again
             async with one:
                 with pytest.raises(TimeoutError):
                     async with other:
@@ -393,11 +394,11 @@ async def test_a_lock_is_handed_on_within_50_ms(raft_cluster: RaftCluster) -> No
                 await until(lambda: in_line(other) == 1, "the other to stand in line")
                 released_at = time.monotonic()
             pauses.append(await waiting - released_at)
-        # A busy machine may take its time now and then; a poll would, each time.
+        # Check the median: a busy machine delays some hand-overs, but polling would delay all of them.
         assert sorted(pauses)[10] < 0.05, pauses
 
 
-# Who holds it
+# Listing the holders
 
 
 async def test_a_lock_says_who_holds_it_and_why(raft_cluster: RaftCluster) -> None:

@@ -1,4 +1,4 @@
-"""Locks that are lost: the body is asked to cancel before anybody else holds them, and ends as under `asyncio.timeout`.
+"""Lost locks: the body is cancelled, as by `asyncio.timeout`, before another holder gets the lock.
 
 Tests rule L1 of docs/internals.md.
 """
@@ -86,7 +86,7 @@ async def test_a_body_that_cannot_be_cancelled_is_logged(
 ) -> None:
     async with raft_cluster(1, Adder) as cluster, contextlib.AsyncExitStack() as stack:
         (node,) = cluster.nodes
-        # `gather` enters the lock in a task of its own, which ends with that.
+        # `gather` enters the lock in a new task, which then ends. So there is no task to cancel.
         [grant] = await asyncio.gather(stack.enter_async_context(node.lock("one", ttl=TTL_S)))
         with cluster.pause_loop(node.id):
             await until(lambda: "another task has entered it" in caplog.text, "the lock is lost")
@@ -114,7 +114,7 @@ async def test_who_stood_still_with_its_clock_is_told_by_the_cluster(
             async with asyncio.timeout(DEADLINE), one.lock("one", ttl=TTL_S) as first:
                 await until(lambda: first._claim._watching is not None, "the lock to be renewed")
                 now = _clock.steady()
-                monkeypatch.setattr(_clock, "steady", lambda: now)  # nothing is renewed, nor seems to run out
+                monkeypatch.setattr(_clock, "steady", lambda: now)  # the node neither renews nor sees the lease expire
                 await for_ever()
         monkeypatch.undo()
         async with other.lock("one", ttl=TTL_S, timeout=DEADLINE) as second:
@@ -154,7 +154,7 @@ async def test_who_lapses_while_it_waits_stands_in_line_again(raft_cluster: Raft
             waiting = asyncio.create_task(wait())
             await until(lambda: other._held is not None and len(other._held._claims) == 1, "the other to stand in line")
             time.sleep(2 * TTL_S)
-            await one.propose(b"1")  # time passes with the log
+            await one.propose(b"1")  # replicated time advances only with new entries
         assert await waiting > 1
 
 
@@ -165,7 +165,7 @@ async def test_who_waits_keeps_its_place_while_no_majority_answers(raft_cluster:
 
     async with raft_cluster(3, Adder) as cluster:
         one, other, third = cluster.nodes
-        # Time passes with what a leader appends: one that nobody asks for anything appends nothing.
+        # Replicated time advances only when the leader appends. So make the node without claims the leader.
         leader = await cluster.leader()
         await leader.transfer_leader(third.id)
         with pytest.raises(aioraft.LockLostError):
@@ -175,17 +175,20 @@ async def test_who_waits_keeps_its_place_while_no_majority_answers(raft_cluster:
                 cluster.partition([1], [2], [3])
                 await for_ever()
         await until(lambda: third.status().role != "leader", "nobody to lead")
-        # The old leader has appended entries of later times, with which the claim would lapse if it led again.
+        # The old leader has appended entries with later timestamps. If it led again, they would expire the claim.
         cluster.partition([1, 2], [3])
         assert await asyncio.wait_for(waiting, DEADLINE) == 1
 
 
-# Cancellations that meet. A node that closes is the quickest way to lose a lock.
+# A loss together with other cancellations. Closing the node is the quickest way to lose a lock.
 
 
 @contextlib.asynccontextmanager
 async def lost_inside(raft_cluster: RaftCluster) -> AsyncIterator[tuple[aioraft.Node[int], Callable[[], None]]]:
-    """A node, and how to have it lose its locks soon. What was cancelled inside is not cancelled any more behind it."""
+    """Yield a node, and a function that closes it soon, so that it loses its locks.
+
+    At the end, check that the task has no cancellation left pending.
+    """
     closing: list[asyncio.Task[None]] = []
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
@@ -234,7 +237,7 @@ async def test_a_cancellation_from_elsewhere_is_no_loss(raft_cluster: RaftCluste
     async def work(lose: Callable[[], None]) -> None:
         async with node.lock("one"):
             lose()
-            await asyncio.sleep(0)  # in which the locks are lost, and the body is not told yet
+            await asyncio.sleep(0)  # the lock is lost during this turn, but the body is not cancelled yet
             working.cancel()
             await for_ever()
 

@@ -1,4 +1,4 @@
-"""What a node says reaches Python's logging, raft-rs' own records among it."""
+"""A node's log records reach Python's `logging`, including those of raft-rs."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ TERMINAL, JSON = blocks("docs/logging.md", "python")
 
 
 def run_documented(program: str) -> list[str]:
-    """Run what the document shows with a node behind it; return what it logs."""
+    """Run a logging configuration from the document, followed by a node. Return the logged lines."""
     done = subprocess.run(
         [sys.executable, "-c", f"{program}\nimport logging_program"],
         cwd=HERE,
@@ -102,7 +102,7 @@ def test_every_logger_is_documented() -> None:
     subjects = " ".join(re.findall(r"^\| (.*?) \|", text, re.MULTILINE))
     rows = set(re.findall(r"`(aioraft\.\w+)`", subjects))
     rust = {
-        # What a node says comes from its driver's thread, and stands under that name.
+        # Code in src/node runs on the driver's thread, and logs as `aioraft.driver`.
         f"aioraft.{path.name.replace('node', 'driver')}"
         for path in (ROOT / "src").iterdir()
         if says(path, "*.rs", r"tracing::\w+!\((?!\s*target)")

@@ -1,4 +1,4 @@
-"""Members change: nodes join, get and lose votes, leave and are replaced, whatever happens meanwhile."""
+"""Membership changes: nodes join, are promoted, demoted, removed and replaced, also under load and during crashes."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from waiting import until
 pytestmark = pytest.mark.asyncio
 
 IN_FLIGHT = 4
-"""Proposals of each node under load."""
+"""The number of concurrent proposals of each node under load."""
 MANY = 100
-"""Proposals that a load has had answers to, before and between what happens to the members."""
+"""The number of acknowledged proposals that `Load.more` waits for."""
 
 
 IMPOSSIBLE: list[tuple[list[aioraft.Change], str]] = [
@@ -37,11 +37,11 @@ IMPOSSIBLE: list[tuple[list[aioraft.Change], str]] = [
     ([AddLearner(3, "a:1"), Promote(3)], "not a member yet"),
     ([], "1 to 32 changes"),
 ]
-"""Of two nodes, that have no others beside them."""
+"""Changes that a cluster of nodes 1 and 2 refuses, each with the expected reason."""
 
 
 class Load:
-    """Every node of a cluster proposes without pause, also those that join later."""
+    """Makes every node of a cluster propose continuously, including nodes that join later."""
 
     def __init__(self, cluster: Cluster[int]) -> None:
         self.acknowledged = 0
@@ -52,7 +52,7 @@ class Load:
         self._clients: dict[int, list[asyncio.Task[None]]] = {}
 
     async def more(self) -> None:
-        """Wait for many more answers."""
+        """Start the load on new nodes, and wait for `MANY` more acknowledgements."""
         for node in self._cluster.nodes:
             if node.id not in self._clients:
                 self._clients[node.id] = [asyncio.create_task(self._work(node)) for _ in range(IN_FLIGHT)]
@@ -75,7 +75,7 @@ class Load:
 
 @contextlib.asynccontextmanager
 async def under_load(cluster: Cluster[int]) -> AsyncIterator[Load]:
-    """Have all nodes propose meanwhile; at the end nothing that was acknowledged is lost, and nothing is doubled."""
+    """Run a load during the body. Then check that no acknowledged command was lost or applied twice."""
     load = Load(cluster)
     await load.more()
     yield load
@@ -101,7 +101,7 @@ def votes(node: aioraft.Node[int]) -> dict[int, bool]:
 
 
 async def everybody_knows(cluster: Cluster[int], expected: dict[int, bool]) -> None:
-    """Wait until all members take these for the members, and say who votes."""
+    """Wait until each expected member has the membership `expected`, which maps ids to whether they vote."""
 
     def know() -> bool:
         return all(votes(node) == expected for node in cluster.nodes if node.id in expected)
@@ -110,7 +110,7 @@ async def everybody_knows(cluster: Cluster[int], expected: dict[int, bool]) -> N
 
 
 async def others(cluster: Cluster[int], *but: aioraft.Node[int]) -> list[aioraft.Node[int]]:
-    """Return the rest, who know of a leader."""
+    """Return the running nodes except `but`, once each of them knows a leader."""
     rest = [node for node in running(cluster) if node not in but]
     for node in rest:
         await node.wait_for_leader(timeout=DEADLINE)
@@ -118,7 +118,7 @@ async def others(cluster: Cluster[int], *but: aioraft.Node[int]) -> list[aioraft
 
 
 async def assert_removed(node: aioraft.Node[int]) -> None:
-    """It has heard of its removal, and every call says so."""
+    """Check that the node stops because it was removed, and that its calls raise `RemovedError`."""
     with pytest.raises(aioraft.RemovedError, match="removed from its cluster"):
         async with asyncio.timeout(DEADLINE):
             await node.wait_stopped()
@@ -148,7 +148,7 @@ async def test_nodes_come_and_go_under_load_and_no_command_is_lost_or_doubled(
         node = leader if asked == "leader" else (await others(cluster, leader))[0]
         async with under_load(cluster) as load:
             await cluster.add()
-            change = await node.add_learner(4, cluster.nodes[3].address)  # again, of whom the test asks
+            change = await node.add_learner(4, cluster.nodes[3].address)  # repeats the change of `add`
             assert change.ids == (4,)
             assert votes(node) == {1: True, 2: True, 3: True, 4: False}
             await load.more()
@@ -185,7 +185,7 @@ async def test_a_node_is_removed_whoever_leads_and_whoever_is_asked(
             assert set(change.members) == {1, 2, 3}.intersection(range(1, count + 1)) - {gone.id}
             await assert_removed(gone)
         assert set(other.members()) == set(change.members)
-        # It is told again whenever it is started.
+        # A removed node stops again at each start.
         again = await cluster.restart(gone.id)
         await assert_removed(again)
         assert await other.propose(b"0", timeout=DEADLINE) == total(other)
@@ -224,7 +224,7 @@ async def test_what_is_said_of_members_is_known_to_all(raft_cluster: RaftCluster
             assert members[4].address == fourth.address
             assert members[node.id].connected
             assert node.status().metadata == members[node.id].metadata
-        # An address says nothing of the metadata, and nobody is dialled there while the old connection stands.
+        # Changing the address keeps the metadata. Peers do not dial the new address while their connection is open.
         await leader.update_member(4, address=f"localhost:{fourth.address.rpartition(':')[2]}")
         assert leader.members()[4].metadata == {"zone": "b"}
         await cluster.crash(4)
@@ -248,7 +248,7 @@ async def test_several_that_change_members_at_once_do_so_one_after_the_other(raf
         assert await leader.propose(b"5") == 5
 
 
-# What cannot be
+# Changes that are refused
 
 
 async def test_what_cannot_be_is_said_and_changes_nothing(raft_cluster: RaftCluster) -> None:
@@ -322,7 +322,7 @@ async def test_without_a_majority_members_do_not_change_and_the_error_says_whom_
         rest = await others(cluster, leader)
         for node in rest:
             await node.aclose()
-        # Refused, once the leader has noticed that it reaches nobody; or late, if its time as leader ends before.
+        # The leader refuses the change if it has noticed the lost peers. If it steps down first, the call times out.
         with pytest.raises(aioraft.MembershipError, match=r"voters are reachable|majority") as late:
             await leader.remove(rest[0].id, timeout=1.0)
         assert late.value.outcome in (Outcome.UNKNOWN, Outcome.NOT_COMMITTED)
@@ -337,13 +337,13 @@ async def test_a_learner_that_does_not_run_or_cannot_be_reached_is_not_promoted(
         for node in (leader, other):
             with pytest.raises(aioraft.MembershipTimeoutError, match="node 9 has not connected yet") as absent:
                 await node.promote(9, timeout=1.5)
-            # A follower has asked the leader, and does not hear what becomes of that in the end.
+            # A follower has forwarded the change to the leader, and does not learn the final outcome.
             assert absent.value.outcome is (Outcome.NOT_COMMITTED if node is leader else Outcome.UNKNOWN)
         await leader.remove(9)
         fourth = await cluster.add()
         await fourth.ready(timeout=DEADLINE)
         cluster.isolate(4)
-        await leader.propose(b"5")  # it lacks this
+        await leader.propose(b"5")  # node 4 misses this entry
         with pytest.raises(aioraft.MembershipTimeoutError, match=r"node 4 (has not caught up|does not answer)") as late:
             await leader.promote(4, timeout=1.5)
         assert late.value.outcome is Outcome.NOT_COMMITTED
@@ -353,7 +353,7 @@ async def test_a_learner_that_does_not_run_or_cannot_be_reached_is_not_promoted(
         assert votes(leader)[4] is True
 
 
-# Asked again
+# Repeated requests
 
 
 async def test_asked_again_nothing_is_done_again(raft_cluster: RaftCluster) -> None:
@@ -366,13 +366,13 @@ async def test_asked_again_nothing_is_done_again(raft_cluster: RaftCluster) -> N
         for node in (leader, other):
             await node.promote(4)
         await leader.add_learner(4, fourth.address)
-        assert votes(leader)[4] is True  # and stays what it is
+        assert votes(leader)[4] is True  # adding a voter as a learner does not demote it
         before = leader.status().incarnation
         for node in (leader, other):
             assert (await node.remove(4)).ids == (4,)
         assert leader.status().incarnation == before + 1
         await assert_removed(fourth)
-        # Removed is for good, however late an answer was lost.
+        # A removal is permanent: even a very late retry cannot bring the node back.
         for node in (leader, other):
             with pytest.raises(aioraft.MembershipError, match="an id is never used again") as caught:
                 await node.add_learner(4, fourth.address)
@@ -390,7 +390,7 @@ async def test_a_lost_answer_and_a_retry_never_add_or_remove_twice(
         for round_ in range(6):
             new = await cluster.add()
             await others(cluster)
-            # Each change is asked for, its caller leaves somewhere in between or its leader crashes, and asks again.
+            # Request each change, cancel the call or crash the leader at a random moment, and request it again.
             for change in (AddLearner(new.id, new.address), Promote(new.id), Remove(new.id)):
                 leader = await cluster.leader()
                 caller = (await others(cluster, leader, new))[0]
@@ -416,7 +416,7 @@ async def test_cancelling_stops_the_waiting_and_not_the_change(raft_cluster: Raf
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         call = asyncio.create_task(leader.add_learner(4, "127.0.0.1:1"))
-        await asyncio.sleep(0)  # it has begun
+        await asyncio.sleep(0)  # let the call begin
         call.cancel()
         with pytest.raises(asyncio.CancelledError):
             await call
@@ -472,7 +472,7 @@ async def test_a_node_votes_in_the_place_of_another(
         if old == "crashed":
             await cluster.restart(gone.id)
         await assert_removed(cluster.nodes[gone.id - 1])
-        # Done already, and said so, whoever is asked.
+        # Repeating the finished replacement succeeds on every node.
         for node in running(cluster):
             await node.ready(timeout=DEADLINE)
             again = await node.replace(gone.id, 4, fourth.address)
@@ -520,7 +520,7 @@ async def test_a_replacement_goes_on_where_it_was(raft_cluster: RaftCluster, tmp
             restarted = cluster.restart(caller.id)
             if new % 2:
                 await restarted
-            # By another one, or by the one that has crashed.
+            # Retry on the restarted caller, or on another node.
             again = cluster.nodes[caller.id - 1] if new % 2 else other
             change = await again.replace(old, new, address, timeout=DEADLINE)
             assert change.ids == (new, old)
@@ -593,7 +593,7 @@ async def test_members_only_bootstrap_after_that_the_log_knows_better(
         for number in sorted(kept):
             address = cluster.nodes[number - 1].address
             await cluster.nodes[number - 1].aclose()
-            # Alone, with one that was removed, and with one that never was.
+            # The first list has only this node. The second also has a removed node and one that was never a member.
             for members in ({number: address}, {number: address, other.id: other.address, 9: "127.0.0.1:1"}):
                 node = aioraft.Node(
                     id=number,
@@ -653,7 +653,7 @@ async def test_what_would_end_the_quorum_is_refused_with_the_arithmetic(raft_clu
         assert await leader.propose(b"1", timeout=DEADLINE) == 1
         await leader.remove(lost.id, timeout=DEADLINE)
         assert leader.status().voters == 2
-        await leader.remove(other.id, timeout=DEADLINE)  # the last one decides alone
+        await leader.remove(other.id, timeout=DEADLINE)  # the leader alone is then a majority
         assert await leader.propose(b"1", timeout=DEADLINE) == 2
 
 

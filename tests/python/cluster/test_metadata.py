@@ -1,4 +1,4 @@
-"""`Node(metadata=)`: what a node says of itself."""
+"""`Node(metadata=)`: the metadata that a node publishes about itself."""
 
 from __future__ import annotations
 

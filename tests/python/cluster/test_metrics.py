@@ -1,4 +1,4 @@
-"""Node.metrics and Client.metrics: each figure moves by what it counts."""
+"""Node.metrics and Client.metrics: each metric changes when the event that it counts occurs."""
 
 from __future__ import annotations
 
@@ -41,9 +41,9 @@ def test_a_histogram_knows_its_quantiles_and_what_was_added() -> None:
     assert (added.counts, added.count, round(added.sum_s, 6)) == ((0, 50, 49, 1), 100, 2.999)
     assert added.quantile(0.25) == pytest.approx(0.0055)
     assert added.quantile(0.5) == pytest.approx(0.01)
-    assert added.quantile(1) == 0.1  # behind the last bound nothing more is known
+    assert added.quantile(1) == 0.1  # values above the last bound are reported as that bound
     assert Histogram().quantile(0.5) is None
-    assert now.since(Histogram()) == now  # the first look
+    assert now.since(Histogram()) == now  # an empty histogram is the baseline of the first reading
 
 
 @pytest.mark.asyncio
@@ -78,9 +78,8 @@ async def test_proposals_by_what_came_of_them() -> None:
 
 @pytest.mark.asyncio
 async def test_reads_and_proposals_that_have_no_answer() -> None:
-    async with Cluster(
-        3, Adder, config=STEADY
-    ) as cluster:  # one that is cut off and leads no more knows that it sent nothing
+    # With `STEADY` the isolated leader does not step down, so its proposal's outcome is unknown.
+    async with Cluster(3, Adder, config=STEADY) as cluster:
         leader = await cluster.leader()
         await leader.read_barrier()
         before = leader.metrics()
@@ -131,7 +130,7 @@ async def test_elections_leaders_and_peers() -> None:
             assert peer.connections == 1
             assert min(peer.sent_bytes, peer.received_bytes) > 100
         await leader.propose(b"1" * 4000)
-        # A majority has it, which may leave one of them for later.
+        # The commit needs only a majority, so one peer may get the entry later.
         await until(
             lambda: all(
                 peer.sent_bytes > before.sent_bytes + 4000

@@ -1,4 +1,4 @@
-"""Node: started once, closed once, whoever asks and whatever is cancelled."""
+"""Node: a node starts once and closes once, also when calls are concurrent or cancelled."""
 
 from __future__ import annotations
 

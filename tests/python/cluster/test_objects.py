@@ -19,7 +19,7 @@ from machines import Kept
 
 
 class Ledger(aioraft.Replicated):
-    """Adds up, and can go wrong."""
+    """A sum, with commands that fail in various ways."""
 
     total: int = 0
 
@@ -88,7 +88,7 @@ async def test_a_stale_read_asks_nobody() -> None:
         await ledger.add(1)
         cluster.isolate(1)
         reading = ledger.read(stale=True)
-        with pytest.raises(StopIteration) as end:  # it waits for nothing
+        with pytest.raises(StopIteration) as end:  # the coroutine returns without suspending
             reading.send(None)
         assert end.value.value == 1
 
@@ -172,7 +172,7 @@ async def test_objects_live_beside_a_state_machine(tmp_path: pathlib.Path) -> No
 async def test_a_node_that_is_started_without_its_objects_stops_at_their_first_call(
     tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Skipping it would be worse: a snapshot without the objects would reset them everywhere."""
+    """Skipping the call would be worse: a snapshot without the objects would reset them on all nodes."""
     async with Cluster(1, lambda: Objects({"hits": Counter()}, Kept()), data_dir=tmp_path) as cluster:
         await Counter.on(cluster.nodes[0], "hits").add()
     async with asyncio.timeout(DEADLINE):

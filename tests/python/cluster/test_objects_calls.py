@@ -1,4 +1,4 @@
-"""aioraft.objects: deadlines of calls, what their errors say, and what is refused before there is a node."""
+"""aioraft.objects: deadlines of calls, their error messages, and arguments that are refused before a node starts."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Names(aioraft.Replicated):
 
 @pytest.fixture
 def nowhere() -> Iterator[str]:
-    """An address of this test where nothing listens."""
+    """Yield a reserved address on which nothing listens."""
     with socket.socket() as port:
         port.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{port.getsockname()[1]}"
@@ -106,7 +106,7 @@ async def test_a_voter_that_never_spoke_is_told_from_one_of_another_build() -> N
         ):
             await one.limit(5, timeout=SHORT_S)
         await cluster.nodes[2].aclose()
-        del knowledge._knowledge.nodes[3]  # as if it had ended before its first word
+        del knowledge._knowledge.nodes[3]  # as if node 3 had ended before it reported its commands
         while cluster.nodes[0].status().peers[1].trouble is None:
             await asyncio.sleep(0.01)
         with pytest.raises(
@@ -117,7 +117,7 @@ async def test_a_voter_that_never_spoke_is_told_from_one_of_another_build() -> N
 
 
 class Jobs(aioraft.Replicated):
-    """Has arguments of that name from before every call took one."""
+    """An object whose methods have their own `timeout` parameter."""
 
     limits: dict[str, float]
 

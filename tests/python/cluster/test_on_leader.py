@@ -1,4 +1,4 @@
-"""`on_leader` and `linearizable`: a request is answered where it should be, whichever node it came to."""
+"""`on_leader` and `linearizable`: a request runs on the right node, whichever node received it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ PACKED = gzip.compress(CHUNK)
 
 
 def service(node: aioraft.Node[int]) -> web.Application:
-    """An application that says where it ran, and gives back what it is given."""
+    """Return an application whose responses name the node that ran the handler, and echo the request."""
     routes = web.RouteTableDef()
 
     @routes.post("/redirected/{name}")
@@ -45,7 +45,7 @@ def service(node: aioraft.Node[int]) -> web.Application:
         response.headers["X-Seen"] = ", ".join(sorted(name.lower() for name in request.headers))
         await response.prepare(request)
         async for part in request.content.iter_any():
-            await response.write(part)  # before the next one is read
+            await response.write(part)  # echo each part before the next is read
         return response
 
     @routes.get("/packed")
@@ -88,7 +88,7 @@ async def three_services(
 
 
 def leader_of(nodes: dict[int, aioraft.Node[int]]) -> int:
-    """Who leads; they have agreed by now."""
+    """Return the leader's id. All nodes know it by the time this is called."""
     leader = nodes[1].status().leader
     assert leader is not None
     return leader
@@ -116,7 +116,7 @@ async def test_a_request_is_passed_on_as_it_comes() -> None:
 
         async def body() -> AsyncIterator[bytes]:
             yield b"first"
-            await answered.wait()  # which only comes if neither way is kept until it is whole
+            await answered.wait()  # never returns if the proxy buffers the request or the response
             for _ in range(100):
                 yield CHUNK
 
@@ -195,7 +195,7 @@ async def test_two_nodes_do_not_pass_a_request_back_and_forth() -> None:
     async with three_services() as (nodes, urls), ClientSession(timeout=DEADLINE) as session:
         leader = leader_of(nodes)
         follower, other = (number for number in nodes if number != leader)
-        # As if the leader had just changed: whoever is asked there does not lead any more.
+        # Simulate a recent change of the leader: the leader's URL now points to a follower.
         await nodes[leader].update_member(leader, metadata={"http": urls[other]})
         await nodes[follower].read_barrier()
         async with session.post(f"{urls[follower]}/passed-on") as response:

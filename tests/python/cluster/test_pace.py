@@ -1,4 +1,4 @@
-"""No call of a node that has ended, or has not begun, keeps the event loop from running, however often it is made."""
+"""Calls to a closed or unstarted node let the event loop run, even in a tight retry loop."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def make_node() -> aioraft.Node[Any]:
 
 
 async def try_for_ever(call: Call, node: aioraft.Node[Any]) -> None:
-    """As code does that is to go on whatever happens."""
+    """Retry `call` in a tight loop, ignoring errors. Fail if the event loop never gets a turn."""
     turn = asyncio.Event()
     asyncio.get_running_loop().call_soon(turn.set)
     for _ in range(1000):

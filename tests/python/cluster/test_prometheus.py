@@ -23,7 +23,7 @@ DASHBOARD = pathlib.Path(__file__).parents[3] / "examples/grafana/aioraft.json"
 
 
 def scrape(registry: prometheus_client.CollectorRegistry) -> dict[tuple[str, str, str], float]:
-    """By name, node and the series' own label."""
+    """Return the samples' values by name, node and the values of the other labels."""
     text = prometheus_client.generate_latest(registry).decode()
     samples = [sample for family in text_string_to_metric_families(text) for sample in family.samples]
     figures = {}
@@ -45,7 +45,7 @@ async def test_several_nodes_and_clients_of_one_process_from_another_thread() ->
         async with client:
             await leader.propose_many([b"1"] * 10)
             await client.propose(b"1")
-            # A client's commands count where they are proposed, too.
+            # A client's commands are also counted by the node that proposes them.
             await until(
                 lambda: sum(it.metrics().proposals.applied for it in cluster.nodes) == 11, "the client's to count"
             )
@@ -107,7 +107,7 @@ def queries(panels: list[Any]) -> Iterator[tuple[str, str, str]]:
 
 
 def check_query(title: str, expression: str, legend: str) -> set[str]:
-    """Fail if it names a series or a label that no collector gives; return the series."""
+    """Fail if the query names a series or label that the collector lacks. Return the series that it names."""
     known = series()
     names = set(re.findall(r"\baioraft_\w+", expression))
     assert names, title

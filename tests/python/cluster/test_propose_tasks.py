@@ -17,7 +17,7 @@ from aioraft.testing import Cluster
 from core_help import DEADLINE
 from machines import Adder
 
-TASKS = 50  # enough for batches of several
+TASKS = 50  # enough that several tasks share a batch
 number_of_task = contextvars.ContextVar[int]("number_of_task")
 
 

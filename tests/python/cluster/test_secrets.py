@@ -1,4 +1,4 @@
-"""Keys, tokens and payloads stand in no error, log record, `repr` or page, whatever is wrong with the file that holds them."""
+"""Keys, tokens and payloads appear in no error, log record, `repr` or page, even if a key's file is malformed."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ READABLE: dict[str, Callable[[str], bytes]] = {
     "bag attributes": lambda pem: f"Bag Attributes\n    friendlyName: né\nKey Attributes: <None>\n{pem}".encode(),
     "UTF-16": lambda pem: pem.encode("utf-16"),
 }
-"""What is done to the texts of key and certificate, which are in one file each or together."""
+"""Changes to a PEM file after which it must still be readable."""
 
 UNREADABLE: dict[str, tuple[Callable[[str], bytes], str]] = {
     "cut off": (lambda pem: pem[: len(pem) // 2].encode(), "cut off"),
@@ -49,7 +49,7 @@ UNREADABLE: dict[str, tuple[Callable[[str], bytes], str]] = {
     "encrypted": (lambda pem: private(pem, serialization.BestAvailableEncryption(b"secret")), "is encrypted"),
     "binary": (lambda pem: private(pem, serialization.NoEncryption(), Encoding.DER), "a binary form"),
 }
-"""What is done to the key, and the cause that is given."""
+"""Changes that make a key unreadable, each with the cause that the error must name."""
 
 
 def private(pem: str, encryption: Any, encoding: Encoding = Encoding.PEM) -> bytes:
@@ -58,13 +58,13 @@ def private(pem: str, encryption: Any, encoding: Encoding = Encoding.PEM) -> byt
 
 
 class Secret:
-    """A key, and all the ways in which it may be told."""
+    """A private key, and its fragments in each encoding in which they could leak."""
 
     def __init__(self, pem: str) -> None:
         self.pem = pem
         body = "".join(line for line in pem.splitlines() if not line.startswith("-"))
         der = base64.b64decode(body)
-        # The curve's name stands at the beginning of every key.
+        # Skip the beginning, which names the curve and is the same in every key.
         self._parts = {body[at : at + 12] for at in range(48, len(body) - 12)}
         self._parts |= {der[at : at + 6].hex() for at in range(36, len(der) - 6)}
         for told in (body.encode(), der):
@@ -89,13 +89,13 @@ def everything(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFi
 
 @pytest.fixture
 def listener() -> Iterator[str]:
-    """Where connections begin, and nobody says a word: files are read when there is one."""
+    """Yield the address of a listener that never answers. Clients read their TLS files only once they connect."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         yield f"127.0.0.1:{listening.getsockname()[1]}"
 
 
 def node(tls: aioraft.TLS) -> aioraft.Node[int]:
-    members = {1: "127.0.0.1:7400"}  # nobody dials it
+    members = {1: "127.0.0.1:7400"}  # this address is never dialled
     config = dataclasses.replace(TEST_CONFIG, tls=tls)
     return aioraft.Node(
         id=1, members=members, listen="127.0.0.1:0", data_dir=None, state_machine=Adder(), config=config
@@ -103,7 +103,7 @@ def node(tls: aioraft.TLS) -> aioraft.Node[int]:
 
 
 async def command(*arguments: str) -> int:
-    """Run a command beside the node of this process."""
+    """Run the `aioraft` command in a thread, so that this process's node keeps running."""
     return await asyncio.to_thread(_cli.main, arguments)
 
 
@@ -165,7 +165,7 @@ async def test_what_cannot_be_read_is_refused_with_the_cause_and_nothing_of_the_
     for way, (change, cause) in UNREADABLE.items():
         path.write_bytes(change(secret.pem))
         said: list[str] = []
-        # As the key, and where a certificate belongs.
+        # Pass the damaged file as the key, as the certificate and as the CA.
         for tls in (good, dataclasses.replace(good, cert=path), dataclasses.replace(good, ca=path)):
             with pytest.raises(aioraft.ConfigError) as refused:
                 await node(tls).start()
@@ -175,7 +175,7 @@ async def test_what_cannot_be_read_is_refused_with_the_cause_and_nothing_of_the_
                 await client.start()
             said += [told(lost.value), repr(tls)]
             assert await command("status", "--node", listener, *options(tls)) != 0
-        if way == "cut off":  # one is enough: `aioraft serve` starts a node, as this test does
+        if way == "cut off":  # one case is enough: `aioraft serve` starts a node, as this test does
             said.append(await served(tmp_path, good))
             assert "tls.key = " in said[-1]
             assert "Traceback" not in said[-1]
@@ -199,7 +199,7 @@ def test_a_secret_would_be_found(tmp_path: pathlib.Path) -> None:
 
 
 async def served(folder: pathlib.Path, tls: aioraft.TLS) -> str:
-    """What `aioraft serve` says before it ends."""
+    """Run `aioraft serve`, which must fail, and return its output."""
     settings = folder / "node.toml"
     settings.write_text(
         f'[node]\nid = 1\nmembers = {{1 = "127.0.0.1:7400"}}\nlisten = "127.0.0.1:0"\ndata_dir = "{folder}/data"\n'
@@ -259,11 +259,11 @@ async def test_payloads_are_not_shown(everything: pytest.LogCaptureFixture) -> N
     async with Cluster(2, Adder) as cluster:
         running = await cluster.leader()
         with pytest.raises(aioraft.ApplyError):
-            await running.propose(b"secret")  # no number
+            await running.propose(b"secret")  # not a number, so `apply` raises
         for call in (running.propose_many(["secret"]), running.query("secret")):  # type: ignore[list-item, arg-type]
             with pytest.raises(TypeError) as refused:
                 await call
             assert "secret" not in str(refused.value)
     decimals = ", ".join(map(str, b"secret"))
     raft = [record.getMessage() for record in everything.records if record.name == "aioraft.raft"]
-    assert decimals not in "".join(raft)  # only a build for a debugger has raft-rs tell its messages
+    assert decimals not in "".join(raft)  # raft-rs logs its messages only in a debug build

@@ -1,4 +1,4 @@
-"""What `aioraft serve` answers over HTTP, beside a node in the test's own process."""
+"""The HTTP API of `aioraft serve`, with a node in the test's own process."""
 
 from __future__ import annotations
 
@@ -31,24 +31,24 @@ KINDS = {"hits": "Counter", "flags": "Dict", "steps": "List", "jobs": "Queue", "
 
 
 class Served:
-    """A client of the one node."""
+    """An HTTP client of the served node."""
 
     def __init__(self, client: TestClient[Any, Any]) -> None:
         self._client = client
 
     async def call(self, method: str, path: str, body: str | bytes | None = None, **headers: str) -> tuple[int, Any]:
-        """Return the status, and the body: what is in it where it is JSON."""
+        """Return the status and the body. A JSON body is decoded."""
         async with self._client.request(method, URL(path, encoded=True), data=body, headers=headers) as answer:
             text = await answer.text()
             return answer.status, json.loads(text) if answer.content_type == "application/json" else text
 
     @property
     def origin(self) -> str:
-        """What a browser says of this server's own pages."""
+        """The `Origin` header that a browser sends from this server's own pages."""
         return str(self._client.make_url("/").origin())
 
     async def get_with_next(self, path: str) -> tuple[Any, str]:
-        """Return what is in a page, and the URL of the next one."""
+        """Return the items of a page, and the URL of the next page."""
         async with self._client.get(URL(path, encoded=True)) as answer:
             return await answer.json(), answer.headers.get("Link", "").partition(">")[0][1:]
 
@@ -111,7 +111,7 @@ async def test_a_job_is_taken_and_done(served: Served) -> None:
 
 async def test_numbers_mean_in_json_what_they_are(served: Served) -> None:
     assert await served.call("POST", "/objects/hits/add", '{"n": 5.0}') == (200, 5)
-    for value in (0, -1, [10.5]):  # any value: none of these is a time
+    for value in (0, -1, [10.5]):  # unlike a duration, a value may be zero or negative
         body = json.dumps({"key": "a", "expected": value, "value": value})
         assert await served.call("POST", "/objects/flags/compare_and_set", body) == (200, False)
 
@@ -126,7 +126,7 @@ async def test_a_request_that_waits_for_a_majority_does_not_hold_up_the_end(monk
         asked.set()
         return await handler(request)
 
-    with reserved_addresses(2) as members:  # of which one runs
+    with reserved_addresses(2) as members:  # only node 1 runs
         node = aioraft.Node[Any](id=1, members=members, data_dir=None, objects=make_objects({}), config=config)
         app = make_app(node, node.objects, None, is_local=True)
         app.middlewares.append(note)
@@ -141,7 +141,8 @@ async def test_a_request_that_waits_for_a_majority_does_not_hold_up_the_end(monk
 async def test_an_unknown_outcome_is_explained_in_terms_of_http() -> None:
     @web.middleware
     async def pass_deadline(request: web.Request, handler: Handler) -> web.StreamResponse:
-        raise aioraft.OutcomeUnknownError("only a proposal with a `key` can be repeated")  # not a key of the store
+        # This `key` is an idempotency key, which HTTP users would mistake for a key of the store.
+        raise aioraft.OutcomeUnknownError("only a proposal with a `key` can be repeated")
 
     node = aioraft.Node[Any](id=1, members={1: "127.0.0.1:0"}, data_dir=None, objects=make_objects({}))
     app = make_app(node, node.objects, None, is_local=True)
@@ -178,7 +179,7 @@ async def test_what_cannot_be_is_said_in_json(
 
 
 async def test_what_is_described_holds(served: Served) -> None:
-    """A small client that knows `/openapi.json` and nothing else: what that allows is taken, and nothing else is."""
+    """Generate requests from `/openapi.json`: the server must accept the valid ones, and refuse the others."""
     status, description = await served.call("GET", "/openapi.json")
     assert status == 200
     errors = jsonschema.Draft202012Validator(description["components"]["schemas"]["Error"])
@@ -192,7 +193,7 @@ async def test_what_is_described_holds(served: Served) -> None:
                 errors.validate(said)
                 continue
             content = operation["responses"].get("200", {}).get("content", {}).get("application/json")
-            for is_right in (True, True, True, True, path.startswith("/raft/")):  # which takes any others
+            for is_right in (True, True, True, True, path.startswith("/raft/")):  # /raft/ ignores unknown parameters
                 url, body = request_for(path, operation, rng, is_right=is_right)
                 status, said = await served.call(method, url, body)
                 assert status in ((200, 204, 404, 409) if is_right else (400,)), (method, url, body, status, said)
@@ -203,7 +204,7 @@ async def test_what_is_described_holds(served: Served) -> None:
 
 
 def request_for(path: str, operation: dict[str, Any], rng: random.Random, *, is_right: bool) -> tuple[str, str | None]:
-    """Return a URL and a body that the description allows, or does not."""
+    """Return a URL and a body, which match the description only if `is_right` is true."""
     asked = {
         one["name"]: some(one["schema"], rng)
         for one in operation.get("parameters", ())
@@ -222,7 +223,7 @@ def request_for(path: str, operation: dict[str, Any], rng: random.Random, *, is_
 
 
 def some(schema: dict[str, Any], rng: random.Random) -> Any:
-    """Return a value that a schema allows, often one at its edge."""
+    """Return a value that a schema allows, often a boundary value."""
     if "anyOf" in schema:
         return some(rng.choice(schema["anyOf"]), rng)
     if "const" in schema:

@@ -1,4 +1,4 @@
-"""aioraft.Node: snapshots are taken, the log is compacted behind them, and a node starts from its last one.
+"""aioraft.Node: a node takes snapshots, compacts its log up to them, and starts from its last one.
 
 Tests rule S5 of docs/internals.md.
 """
@@ -44,7 +44,7 @@ def node(
 
 
 async def begin_of_log(running: aioraft.Node[int]) -> int:
-    """Where a reader of all that there is can begin, while the log may be compacted further."""
+    """Return the lowest `after` that `commits` accepts. Retries, because compaction may still be under way."""
     restart = 0
     while True:
         try:
@@ -95,7 +95,7 @@ async def test_the_log_is_compacted_by_itself(
         async with node(tmp_path, members, machine, snapshot_trail=20, **limit) as running:
             await running.read_barrier()
             assert machine.total == 1000 * start
-            assert machine.applied < 500  # what `is_compacted` leaves
+            assert machine.applied < 500  # the limit in `is_compacted`
             for _ in range(10):
                 await running.propose_many([b"1"] * 100)
             await until(functools.partial(is_compacted, running), "the log is compacted")
@@ -185,7 +185,7 @@ async def test_every_node_takes_its_own(tmp_path: pathlib.Path) -> None:
 @pytest.mark.parametrize("kind", [Counting, InChunks, InThread])
 @pytest.mark.asyncio
 async def test_a_follower_that_was_away_too_long_is_sent_the_state(kind: type[Counting]) -> None:
-    """While it runs: what it waits for, and who reads its commits, notice that it is there."""
+    """A running follower installs the snapshot. Its read barrier returns, and its reader gets `Compacted`."""
     config = dataclasses.replace(TEST_CONFIG, snapshot_entries=100, snapshot_trail=10)
     async with Cluster(3, kind, config=config) as cluster:
         leader = await cluster.leader()
@@ -214,12 +214,13 @@ async def test_a_follower_that_was_away_too_long_is_sent_the_state(kind: type[Co
 
 @pytest.mark.asyncio
 async def test_what_only_the_snapshot_contains_ends_without_a_result() -> None:
-    config = dataclasses.replace(STEADY, snapshot_entries=None, snapshot_trail=0)  # no other leader has the whole log
+    # `STEADY` prevents the election of another leader, which would still have the whole log.
+    config = dataclasses.replace(STEADY, snapshot_entries=None, snapshot_trail=0)
     async with Cluster(3, Counting, config=config) as cluster:
         leader = await cluster.leader()
         follower = next(running for running in cluster.nodes if running is not leader)
         await follower.propose(b"1")
-        # It is heard, and hears nothing: not that its proposal is committed, either.
+        # The follower can send but not receive, so it does not learn that its proposal is committed.
         for other in cluster.nodes:
             if other is not follower:
                 cluster.cut(other.id, follower.id)
@@ -237,7 +238,7 @@ async def test_what_only_the_snapshot_contains_ends_without_a_result() -> None:
 
 @pytest.mark.asyncio
 async def test_a_new_node_does_not_need_the_commands_from_before_the_last_snapshot(tmp_path: pathlib.Path) -> None:
-    """As a release that no longer has them, although the log still does."""
+    """Simulates a release that has dropped a command which the log still contains."""
 
     class Later(Counting):
         is_old = True
@@ -264,12 +265,12 @@ def total(node: aioraft.Node[int]) -> int:
 
 LOG_MIB = 64
 MOST_MIB = LOG_MIB + 2 * LOG_MIB // 4
-"""Files are a quarter as long, and those that hold nothing needed are removed once all have LOG_MIB; and the next one."""
+"""`LOG_MIB` plus two log files, each a quarter of that: unneeded files are deleted only once the log has `LOG_MIB`."""
 
 
 @pytest.mark.asyncio
 async def test_the_data_directory_stays_bounded(tmp_path: pathlib.Path, members: dict[int, str]) -> None:
-    """`AIORAFT_LOAD_ENTRIES=300000` for a long one; whatever their number, they have 150 MiB or more."""
+    """Set `AIORAFT_LOAD_ENTRIES=300000` for a long run. The entries always add up to about 150 MiB or more."""
     entries = int(os.environ.get("AIORAFT_LOAD_ENTRIES", "10000"))
     entry_bytes = max(3000, (150 << 20) // entries)
     chance = random.Random(1)
@@ -277,7 +278,7 @@ async def test_the_data_directory_stays_bounded(tmp_path: pathlib.Path, members:
         tmp_path, members, Length(), snapshot_entries=1000, snapshot_trail=100, log_bytes=LOG_MIB << 20
     ) as running:
         while await running.propose(b"") < entries:
-            # What can be compressed would take little.
+            # Random bytes, because compressible ones would take little space.
             await running.propose_many([chance.randbytes(entry_bytes) for _ in range(200)], timeout=None)
             status = running.status()
             assert status.log_bytes <= MOST_MIB << 20
@@ -287,7 +288,7 @@ async def test_the_data_directory_stays_bounded(tmp_path: pathlib.Path, members:
 
 
 class Length(aioraft.StateMachine[int]):
-    """How many entries it has applied."""
+    """Counts the entries that it has applied."""
 
     def __init__(self) -> None:
         self.length = 0

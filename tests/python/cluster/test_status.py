@@ -1,4 +1,4 @@
-"""Node.status: each figure moves by what it counts."""
+"""Node.status: each field changes when the event that it reports occurs."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Slow(Adder):
 
 
 def one_of_three(number: int = 1, data_dir: pathlib.Path | None = None) -> aioraft.Node[int]:
-    """A node whose two peers are not there."""
+    """Return a node whose two peers do not run."""
     members = {member: f"127.0.0.1:{7400 + member}" for member in (1, 2, 3)}
     return aioraft.Node(
         id=number,
@@ -112,7 +112,7 @@ async def test_the_longest_drain_includes_apply() -> None:
     async with Cluster(1, lambda: machine) as cluster:
         (node,) = cluster.nodes
         await cluster.leader()
-        # Longer than any before, which a busy machine may have drawn out.
+        # Take longer than any earlier drain, which a busy machine may have prolonged.
         machine.seconds = APPLY_S + node.status().longest_drain_ns / 1e9
         await node.propose(b"1")
         assert machine.seconds * 1e9 <= node.status().longest_drain_ns < DEADLINE_S * 1e9

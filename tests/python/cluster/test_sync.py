@@ -29,7 +29,7 @@ THREADS = 16
 
 
 class Asked(Kept):
-    """Can be asked for its total; told to, it calls its own node, as nobody should."""
+    """Answers queries with its total. On `b"again"` it calls its own node from `apply`, which is not allowed."""
 
     node: aioraft.sync.Node[int]
 
@@ -128,7 +128,7 @@ def test_objects(cluster: aioraft.sync.Calls[int]) -> None:
 
 
 def test_any_number_of_threads(node: aioraft.sync.Node[int]) -> None:
-    """They connect together, and each call counts once."""
+    """All threads make their first calls concurrently, and each call is applied once."""
     with aioraft.sync.connect(node.address) as client, ThreadPoolExecutor(THREADS) as threads:
         hits = client.object(Counter, "hits")
         before = client.object(Counter, "hits").value()
@@ -172,7 +172,7 @@ def test_a_body_learns_that_its_lock_is_lost(node: aioraft.sync.Node[int]) -> No
         grant._claim.lose()
         grant.check()
     with node.lock("one", timeout=DEADLINE):
-        pass  # it was released all the same
+        pass  # the lost lock was still released
 
 
 def test_a_leader_resigns_from_another_thread(node: aioraft.sync.Node[int], client: aioraft.sync.Client) -> None:
@@ -183,7 +183,7 @@ def test_a_leader_resigns_from_another_thread(node: aioraft.sync.Node[int], clie
             assert client.election("one").leader().token == grant.token
             resigning = other.submit(election.resign)
             while True:
-                grant.check()  # ends the body, and that quietly
+                grant.check()  # raises after the resignation, and `with` suppresses that
         resigning.result(DEADLINE)
     assert not election.is_leader
 
@@ -202,12 +202,12 @@ def test_ticks(cluster: aioraft.sync.Calls[int]) -> None:
     for tick in itertools.islice(timer, 2):
         with tick as entered:
             assert not entered.lost
-    del timer, tick, entered  # which lets the next one tick at once
+    del timer, tick, entered  # frees the timer, so the next test can tick at once
 
 
 @contextlib.contextmanager
 def interrupted_when(condition: Callable[[], bool]) -> Iterator[None]:
-    """Press Ctrl-C when the body waits."""
+    """Send SIGINT once `condition` holds, and expect `KeyboardInterrupt` from the body."""
 
     def press() -> None:
         until(condition, "it waits")
@@ -230,7 +230,7 @@ def test_ctrl_c_ends_a_wait_for_a_lock_and_leaves_nothing_in_the_line(
         pytest.fail("somebody else has it")
     until(lambda: client.metrics().locks.waiting == 0, "the line is empty")
     at_work = threading.Event()
-    with lock, interrupted_when(at_work.is_set):  # in the body, as everywhere
+    with lock, interrupted_when(at_work.is_set):  # Ctrl-C also interrupts the body of a lock
         at_work.set()
         threading.Event().wait()
     with node.lock("one", timeout=DEADLINE):
@@ -240,7 +240,7 @@ def test_ctrl_c_ends_a_wait_for_a_lock_and_leaves_nothing_in_the_line(
 def test_ctrl_c_at_any_moment_leaves_no_lock_behind(
     monkeypatch: pytest.MonkeyPatch, node: aioraft.sync.Node[int], client: aioraft.sync.Client
 ) -> None:
-    # Python can only report a KeyboardInterrupt that comes while it finalises an object.
+    # Python cannot raise a KeyboardInterrupt that arrives in a finaliser, and reports it to this hook instead.
     monkeypatch.setattr(sys, "unraisablehook", lambda _: None)
     lock, hits = client.lock("one", timeout=DEADLINE), client.object(Counter, "hits")
     left = rounds(100, nightly=3000)
@@ -257,7 +257,7 @@ def test_ctrl_c_at_any_moment_leaves_no_lock_behind(
 
     def interrupt(*_: object) -> None:
         nonlocal is_expected
-        if is_expected:  # and not between two lines of this test, where it would end the process
+        if is_expected:  # outside `suppress`, the exception would end the test run
             is_expected = False
             raise KeyboardInterrupt
 
@@ -268,7 +268,7 @@ def test_ctrl_c_at_any_moment_leaves_no_lock_behind(
         while pressing.is_alive():
             with contextlib.suppress(KeyboardInterrupt):
                 is_expected = True
-                with lock:  # LockTimeoutError if nobody has let go of it
+                with lock:  # raises LockTimeoutError if an interrupt has left the lock held
                     hits.add()
                 is_expected = False
     finally:
@@ -396,7 +396,7 @@ def test_a_call_from_the_loops_own_thread_is_refused(node: aioraft.sync.Node[int
 def test_a_daemon_that_calls_while_the_interpreter_ends_says_nothing(
     client: aioraft.sync.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also where it begins its call when the client is closed already."""
+    """This also holds if the client is already closed when the call begins."""
     ends: list[type[BaseException]] = []
     monkeypatch.setattr(threading, "excepthook", lambda raised: ends.append(raised.exc_type))
     client.ready()

@@ -21,7 +21,7 @@ class BlockingRoom(aioraft.sync.Blocking, Room): ...
 
 
 class Asked(Kept):
-    """Can be asked for its total."""
+    """Answers queries with its total."""
 
     def query(self, question: bytes) -> int:
         return self.total
@@ -100,7 +100,7 @@ def test_threads_use_groups_through_a_client(node: aioraft.sync.Node[int]) -> No
 
 
 def test_groups_need_no_connection_until_one_is_opened() -> None:
-    """So they can be made at import time, and used in forked children."""
+    """So a program can call `groups` at import time, and use the result in forked children."""
     client = aioraft.sync.connect("127.0.0.1:1", timeout=None)
     client.groups("rooms", BlockingRoom)
     with pytest.raises(aioraft.ConfigError):

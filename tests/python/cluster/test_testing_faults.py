@@ -1,4 +1,4 @@
-"""aioraft.testing.Cluster: what may go wrong among its nodes, and what they make of it."""
+"""aioraft.testing.Cluster: the faults that it can inject, and how its nodes react."""
 
 from __future__ import annotations
 
@@ -43,11 +43,11 @@ async def test_a_leader_that_is_cut_off_is_replaced_and_learns_what_it_missed() 
         second = await cluster.leader()
         assert second is not first
         assert await second.propose(b"1") == 2
-        with pytest.raises(TimeoutError):  # it may know already that it leads no more, and that it has sent nothing
+        with pytest.raises(TimeoutError):  # the exact type depends on whether it has stepped down yet
             await first.propose(b"1", timeout=0.01)
         cluster.heal()
         await cluster.wait_agreement()
-        # The one that ended unknown may have been applied, and then on all of them.
+        # The proposal that timed out may have been applied. If so, all nodes have applied it.
         assert totals(cluster) in ([2, 2, 2], [3, 3, 3])
 
 
@@ -61,7 +61,7 @@ async def test_only_the_side_with_a_majority_goes_on() -> None:
         for node in cluster.nodes[:2]:
             with pytest.raises(aioraft.ReadTimeoutError):
                 await node.read_barrier(timeout=0.05)
-        # Another partition takes its place.
+        # A new partition replaces the previous one.
         cluster.partition([1, 2, 3], [4, 5])
         leader = await cluster.leader()
         assert leader.id in (1, 2, 3)
@@ -77,7 +77,7 @@ async def test_a_way_that_is_cut_in_one_direction_only() -> None:
         deaf, other = others(cluster, leader)
         await heard_of(deaf, leader.id)
         cluster.cut(leader.id, deaf.id)
-        assert await other.propose(b"1") == 1  # the other way round, its votes are not asked for: pre-vote
+        assert await other.propose(b"1") == 1  # pre-vote keeps `deaf` from disrupting the cluster
         assert (await cluster.leader()).id in (leader.id, other.id)
         cluster.heal()
         await cluster.wait_agreement()
@@ -93,7 +93,7 @@ async def test_what_is_delayed_comes_later_and_in_order() -> None:
         cluster.delay(0.05)
         begin = loop.time()
         await asyncio.gather(*(follower.propose(b"1") for _ in range(20)))
-        # To the leader and back; the entries go out meanwhile.
+        # At least two delays: to the leader and back.
         assert loop.time() - begin >= 0.1
         cluster.heal()
         await cluster.wait_agreement()
@@ -123,7 +123,7 @@ async def test_a_crashed_node_comes_back_with_what_it_had_acknowledged(tmp_path:
             await pending
         with pytest.raises(aioraft.FatalError, match="crashed"):
             await first.propose(b"1")
-        await cluster.crash(first.id)  # it is gone already
+        await cluster.crash(first.id)  # a second crash has no effect
         cluster.heal()
         await (await cluster.leader()).propose(b"1")
         again = await cluster.restart(first.id)
@@ -145,14 +145,14 @@ async def test_all_crash_at_once_and_come_back(tmp_path: pathlib.Path) -> None:
 
 
 async def test_an_application_that_hangs_keeps_its_leader() -> None:
-    config = dataclasses.replace(TEST_CONFIG, election_timeout=1.0)  # a busy machine may keep all of them from running
+    config = dataclasses.replace(TEST_CONFIG, election_timeout=1.0)  # a busy machine may stall all nodes briefly
     async with Cluster(3, Adder, config=config) as cluster:
         leader = await cluster.leader()
         follower = others(cluster, leader)[0]
         term = leader.status().term
         with cluster.pause_loop(leader.id):
             stuck = asyncio.ensure_future(leader.propose(b"1"))
-            # More than twice the election timeout: the followers would have elected another one.
+            # Wait more than twice the election timeout: without heartbeats, the followers would elect a new leader.
             for _ in range(3):
                 await follower.propose(b"1")
                 await asyncio.wait([stuck], timeout=1.0)

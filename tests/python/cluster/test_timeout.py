@@ -1,4 +1,4 @@
-"""Deadlines: what passes, when, and what is said of it; and what is no deadline."""
+"""Timeouts: when calls time out, which errors they raise, and which values of `timeout` are refused."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from waiting import until
 
 pytestmark = pytest.mark.asyncio
 
-A_MOMENT_S = 5.0  # a machine that is busy
+A_MOMENT_S = 5.0  # margin for a busy machine
 CALLS: dict[str, tuple[Callable[..., Awaitable[Any]], type[aioraft.RaftError]]] = {
     "ready": (aioraft.Node.ready, aioraft.ReadTimeoutError),
     "wait_for_leader": (aioraft.Node.wait_for_leader, aioraft.ReadTimeoutError),
@@ -31,7 +31,7 @@ WITH_DEFAULT = [name for name, _ in CALLS.items() if name not in ("ready", "wait
 
 
 def leaderless(**settings: Any) -> aioraft.Node[int]:
-    """A node whose two peers are not there."""
+    """Return a node whose two peers do not run."""
     return aioraft.Node(
         id=1,
         members={1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"},

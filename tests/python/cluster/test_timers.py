@@ -1,4 +1,4 @@
-"""Node.every and Node.cron: each tick on one node, once, and who goes on when that node has gone.
+"""Node.every and Node.cron: each tick runs once, on one node, and another node takes over when that node ends.
 
 Tests rule L2 of docs/internals.md.
 """
@@ -30,14 +30,14 @@ INTERVAL_S = 0.05
 
 
 class Ticks:
-    """What comes of a timer that runs on several nodes."""
+    """Runs a timer on several nodes, and collects its ticks."""
 
     def __init__(self, missed: Missed, ttl: float = LONG_S) -> None:
         self.missed = missed
         self.ttl = ttl
         self.queue: asyncio.Queue[tuple[int, Tick]] = asyncio.Queue()
         self.is_held = False
-        """Whoever works at a tick does not finish."""
+        """If true, the body of a tick never finishes."""
 
     async def run(self, node: aioraft.Node[int]) -> None:
         async for tick in node.every(INTERVAL_S, name="beat", missed=self.missed, ttl=self.ttl):
@@ -51,7 +51,7 @@ class Ticks:
 
 
 def steps(ticks: list[Tick]) -> list[int]:
-    """How many intervals lie between them."""
+    """Return the number of intervals between consecutive ticks."""
     moments = [tick.scheduled for tick in ticks]
     return [round((later - one) / INTERVAL_S) for one, later in itertools.pairwise(moments)]
 
@@ -126,7 +126,7 @@ async def test_a_loop_that_was_left_by_break_has_lost_nothing(
 
     async with raft_cluster(2, Adder) as cluster:
         one, other = cluster.nodes
-        token = await once(one)  # the function's end drops the timer, so nobody waits for its `ttl`
+        token = await once(one)  # returning drops the timer, so `other` need not wait for its `ttl`
         assert await asyncio.wait_for(once(other), DEADLINE) > token
         async for tick in (timer := one.every(INTERVAL_S, name="another", ttl=0.2)):
             async with tick:
@@ -138,7 +138,7 @@ async def test_a_loop_that_was_left_by_break_has_lost_nothing(
 
 
 async def test_the_last_tick_is_remembered_until_the_next_one_is_due() -> None:
-    """Then a timer that is forgotten ticks no sooner than one that is known."""
+    """So a timer never ticks early because the cluster has forgotten its last tick."""
     for seconds in (0.001, 3600.0, 1e9):
         interval_ns = round(seconds * 1e9)
         keep_ns = _timer._keep_ns(Interval(seconds), makes_up=False)
@@ -189,7 +189,7 @@ async def test_a_timer_ends_with_its_node_and_is_for_one_task(raft_cluster: Raft
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         timer = node.every(1000, name="beat")
-        async with await anext(timer):  # the first comes at once
+        async with await anext(timer):  # the first tick comes at once
             pass
         waiting = asyncio.ensure_future(anext(timer))
         await asyncio.sleep(0)
@@ -255,7 +255,7 @@ DAY_S = 86_400
 
 
 class Date:
-    """The wall clock of all nodes of a test: the true one, and by how much it is wrong."""
+    """Replaces `time.time_ns` for all nodes of a test with a clock that is `ahead_s` ahead."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.ahead_s = 0.0
@@ -294,11 +294,11 @@ async def test_cron_goes_on_when_a_date_that_was_ahead_is_set_right_and_runs_not
         date.ahead_s = 0
         number, corrected = await next_tick(before=tomorrow)
         assert abs(corrected - date() / 1e9) < 5, "the next one by the true date"
-        # Another node finds where it went on.
+        # Another node continues from the corrected date.
         await cluster.nodes[number - 1].aclose()
         other, after = await next_tick(after=corrected)
         assert (other, after < tomorrow) == (3 - number, True)
-        # The date comes to the ticks that were taken ahead of time.
+        # The date now reaches the ticks that ran early. They must not run again.
         date.ahead_s = first - 2 - date.true_ns() / 1e9
         await next_tick(after=max(worked))
         assert len(set(worked)) == len(worked)

@@ -1,4 +1,4 @@
-"""Leadership changes hands: when it is asked for, and when whoever holds it closes."""
+"""Leadership transfer: on request, and when the leader closes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ IN_FLIGHT = 64
 LONGEST_PAUSE_S = 0.2
 
 
-# With the defaults an election takes a second at least: only a hand-over keeps the pauses short.
+# With the defaults, an election takes at least a second. So only a transfer keeps the pauses short.
 DEFAULTS = {field: getattr(aioraft.Config(), field) for field in ("election_timeout", "heartbeat_interval")}
 
 
@@ -31,7 +31,7 @@ class SteadyProcesses(Processes):
     program = HERE / "steady_node.py"
 
 
-# Asked for
+# On request
 
 
 async def test_leadership_goes_to_the_node_that_is_named(raft_cluster: RaftCluster) -> None:
@@ -83,7 +83,7 @@ async def test_a_target_that_hangs_costs_an_error_and_the_leader_leads_on(raft_c
         cluster.isolate(to)  # its connections stay up
         with pytest.raises(aioraft.TransferError) as refused:
             await leader.transfer_leader(to)
-        # Which of both depends on whether a heartbeat was answered before.
+        # The message depends on whether the target had answered a heartbeat.
         assert "did not take over" in str(refused.value) or "the deadline passed" in str(refused.value)
         assert await leader.propose(b"2") == 7
         cluster.heal()
@@ -95,7 +95,7 @@ async def test_cancelling_stops_the_waiting_and_not_the_transfer(raft_cluster: R
         leader = await cluster.leader()
         to = leader.id % 3 + 1
         call = asyncio.create_task(leader.transfer_leader(to))
-        await asyncio.sleep(0)  # it has begun
+        await asyncio.sleep(0)  # let the call begin
         call.cancel()
         with pytest.raises(asyncio.CancelledError):
             await call
@@ -104,17 +104,17 @@ async def test_cancelling_stops_the_waiting_and_not_the_transfer(raft_cluster: R
                 break
 
 
-# Closed
+# When the leader closes
 
 
 async def test_a_leader_that_closes_hands_over_first(raft_cluster: RaftCluster) -> None:
-    config = aioraft.Config(close_timeout=30.0, election_timeout=60.0)  # so that nobody is elected otherwise
+    config = aioraft.Config(close_timeout=30.0, election_timeout=60.0)  # rules out an election by timeout
     async with raft_cluster(3, Adder, config=config) as cluster:
         leader = await cluster.leader()
         others = [node for node in cluster.nodes if node is not leader]
         await leader.propose(b"5")
         calls = [asyncio.create_task(leader.propose(b"1")) for _ in range(100)]
-        await asyncio.sleep(0)  # they have begun
+        await asyncio.sleep(0)  # let the calls begin
         await leader.aclose()
         assert sorted([await call for call in calls]) == list(range(6, 106))
         assert (await others[0].wait_for_leader(timeout=0)).leader in {node.id for node in others}
@@ -137,22 +137,24 @@ async def test_a_rolling_restart_holds_nobody_up(tmp_path: pathlib.Path) -> None
     async with three_of_kind(SteadyProcesses, tmp_path, seed, **DEFAULTS) as processes:
         await processes.ask(processes.all, "load", in_flight=IN_FLIGHT)
         await processes.more(processes.all, 1000)
-        for one in [await processes.leader(), *processes.all][
-            : rounds(2, nightly=4)
-        ]:  # the leader twice, or one that is it by then
+        # The leader first, then the nodes in order, which may include the leader again.
+        for one in [await processes.leader(), *processes.all][: rounds(2, nightly=4)]:
             pause_s, stall_s = await restarted(processes, one)
             sys.stdout.write(
                 f"node {one.number}: no answer for {1e3 * pause_s:.0f} ms, stalls of {1e3 * stall_s:.0f} ms\n"
             )
-            # A stall can come to the leader, to the follower whose answer it needs, and to whoever proposed.
+            # Three nodes can stall in turn: the leader, the follower whose acknowledgement it needs, and the proposer.
             assert pause_s < LONGEST_PAUSE_S + 3 * stall_s
         await processes.stop_load()  # a proposal that failed on one of the others would be seen here
         await processes.assert_counted_once()
 
 
 async def restarted(processes: Processes, one: Process) -> tuple[float, float]:
-    """Close a node and start it again. Return the longest pause that the two others noticed until it had caught up, and the
-    longest stall that they owe to their machine."""
+    """Close a node and start it again.
+
+    Return the longest pause between answers on the two other nodes until it has caught up, and the longest stall that
+    their machine caused.
+    """
     others = [process for process in processes.all if process is not one]
     await processes.ask(others, "pauses")
     incarnation = one.incarnation

@@ -1,4 +1,4 @@
-"""Where members are found: host names, and nodes that are reached elsewhere than they listen."""
+"""Addresses of members: host names, and nodes whose advertised address differs from the one they listen on."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.asyncio
 
 
 class Forwarder:
-    """An address that leads to another one, as behind a NAT."""
+    """Forwards connections to another port, as a NAT does."""
 
     def __init__(self) -> None:
         self.target = 0
@@ -95,7 +95,7 @@ def knows_at(node: aioraft.Node[int], number: int, address: str) -> bool:
 async def test_members_may_be_host_names(tmp_path: pathlib.Path) -> None:
     with reserved_addresses(3) as numbered:
         members = {number: address.replace("127.0.0.1", "localhost") for number, address in numbered.items()}
-        for _ in range(2):  # the second time from what the disk holds
+        for _ in range(2):  # the second start uses the stored members
             async with contextlib.AsyncExitStack() as stack:
                 nodes = [await stack.enter_async_context(make(number, members, tmp_path)) for number in members]
                 await add_everywhere(nodes)
@@ -133,9 +133,9 @@ async def test_a_node_that_has_moved_says_where_it_is(tmp_path: pathlib.Path) ->
             await add_everywhere(nodes)
             for node in nodes[:2]:
                 await until(functools.partial(knows_at, node, 3, moved_to), f"node {node.id} to know where node 3 is")
-            with pytest.raises(ConnectionRefusedError):  # nobody is where `members` says
+            with pytest.raises(ConnectionRefusedError):  # nothing listens at node 3's address in `members`
                 await asyncio.open_connection(*members[3].rsplit(":", 1))
-            # Both ends dial: whoever loses the connection finds node 3 where it said it is.
+            # Both ends of a connection dial. After a restart, node 1 must reconnect to node 3, which has moved.
             await nodes[0].aclose()
             async with make(1, members, tmp_path) as again:
                 await add_everywhere([again, *nodes[1:]])
@@ -143,7 +143,8 @@ async def test_a_node_that_has_moved_says_where_it_is(tmp_path: pathlib.Path) ->
 
 
 async def test_a_cluster_goes_on_where_all_its_addresses_change_at_once(tmp_path: pathlib.Path) -> None:
-    for _ in range(3):  # metadata bring the addresses into the log, which knows the first ones from the second time on
+    # Publishing metadata also writes the addresses to the log, so later starts find outdated ones there.
+    for _ in range(3):
         with reserved_addresses(3) as members:
             async with contextlib.AsyncExitStack() as stack:
                 starting = [
@@ -166,7 +167,7 @@ async def test_a_node_that_no_other_can_dial_gets_its_snapshots_and_says_so(
     tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     config = dataclasses.replace(TEST_CONFIG, snapshot_trail=0)
-    with reserved_addresses(3) as members:  # no other node finds anything where node 3 is said to be
+    with reserved_addresses(3) as members:  # node 3 does not listen at its address in `members`
 
         def hidden(number: int) -> aioraft.Node[int]:
             return aioraft.Node(

@@ -1,4 +1,4 @@
-"""Clients of real processes that are killed or stand still, and clients that are killed themselves.
+"""Clients of node processes that are killed or frozen, and client processes that are killed.
 
 Tests rule S1 of docs/internals.md.
 """
@@ -33,7 +33,7 @@ IN_FLIGHT = 16
 
 
 class Proposer:
-    """A client that proposes commands which name themselves, and tells `processes` what became of them."""
+    """A client that proposes uniquely named commands, and records their outcomes in `processes`."""
 
     def __init__(self, client: aioraft.Client, processes: Processes) -> None:
         self.client = client
@@ -44,7 +44,7 @@ class Proposer:
 
     @contextlib.asynccontextmanager
     async def proposing(self) -> AsyncIterator[None]:
-        """Propose as long as the body runs; when it ends, everything has its outcome."""
+        """Propose while the body runs. At its end, wait for the outcome of every command."""
         async with asyncio.TaskGroup() as tasks:
             for _ in range(IN_FLIGHT):
                 tasks.create_task(self._work())
@@ -67,7 +67,7 @@ class Proposer:
         await until(lambda: self.answered >= goal, f"{count} more answers to the client")
 
     async def host(self) -> Process:
-        """Wait until it is known which node proposes for it."""
+        """Wait until the client is connected to exactly one node, and return that node's process."""
         hosts: list[int] = []
         while len(hosts) != 1:
             hosts = [peer.id for peer in self.client.status().peers if peer.connected]
@@ -112,7 +112,7 @@ async def test_a_killed_leader_holds_nobody_up_for_an_election_timeout(tmp_path:
             leader = await processes.leader()
             killed_at = time.monotonic()
             await leader.kill()
-            # More than was under way: that goes on by itself, and so does what comes next.
+            # More answers than were in flight: both the pending proposals and new ones must complete.
             await processes.more(processes.running, 10 * IN_FLIGHT)
             await proposer.more(10 * IN_FLIGHT)
             assert time.monotonic() - killed_at < patient["election_timeout"]
@@ -134,7 +134,7 @@ async def test_a_client_leaves_a_node_that_hangs(tmp_path: pathlib.Path) -> None
 
 
 SESSION_S = 60.0
-"""How long the cluster remembers a client: what that held under a shorter time to live is free before."""
+"""The default `session_ttl`. A client's lock with a shorter `ttl` is free before its session ends."""
 HOLDER = """
 import asyncio, sys, aioraft
 

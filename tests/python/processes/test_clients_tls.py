@@ -1,4 +1,4 @@
-"""Clients of nodes with TLS: what each certificate lets them do."""
+"""Clients of nodes with TLS: the permissions that each kind of certificate gives a client."""
 
 from __future__ import annotations
 

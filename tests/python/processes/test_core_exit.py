@@ -1,4 +1,4 @@
-"""aioraft._core.Core over an echo, in processes that end in every way but the tidy one: none hangs, crashes or talks."""
+"""Processes that use aioraft._core.Core with the echo driver and end untidily do not hang, crash or print errors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Disks that fill up, fail, hang and lose what they were given: real processes, and damaged directories of single nodes.
+"""Disks that fill up, fail, hang or lose data: in real processes, and as damaged directories of single nodes.
 
 Tests rule P4 of docs/internals.md.
 """
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.asyncio
 
 IN_FLIGHT = 8
 SLOW_MS = 5000
-AT_ONCE = 8  # nodes that are tried out together: each waits for its disk
+AT_ONCE = 8  # nodes started concurrently, because each mostly waits for its disk
 
 
 # A disk that fails
@@ -38,7 +38,7 @@ AT_ONCE = 8  # nodes that are tried out together: each waits for its disk
 
 FULL = "the disk is full (No space left on device (os error 28)); free some space, then start the node again"
 FAILED = "Input/output error (os error 5); check the disk and its permissions, then start the node again"
-# Once it runs: the disk's faults, what the node tried, and what it says of it.
+# Faults of a running node: the rules for disk_shim.c, then the operation, file and advice that the error must name.
 FAULTS = {
     "full": ((f"allocate {errno.ENOSPC} 0 *", f"write {errno.ENOSPC} 3000 *"), "write", ".raftlog", FULL),
     "full-in-the-guard": ((f"write {errno.ENOSPC} 0 guard",), "write", "guard", FULL),
@@ -79,7 +79,7 @@ async def test_a_node_stops_at_its_disks_first_error_and_the_others_go_on(
 
         await processes.leader(after_term=term if role == "leader" else 0)
         await processes.more(others, chance.randrange(1, 200))
-        await one.end()  # in good order: status 0
+        await one.end()  # checks that the exit status is 0
         disks.mend(f"node-{one.number}")
         await processes.start()
         assert (await one.ask("report"))["status"]["boot"] == 2
@@ -90,18 +90,18 @@ async def test_a_node_stops_at_its_disks_first_error_and_the_others_go_on(
 
 async def test_a_log_that_cannot_be_read_is_the_disks_fault(tmp_path: pathlib.Path, disks: Disks) -> None:
     chance = make_random()
-    # With quick elections, a busy machine could have another leader, whose disk works, send what is missing.
+    # With quick elections, a busy machine could elect a leader with a working disk, which would send the entries.
     steady = {"election_timeout": 5.0, "entry_cache_bytes": 0}
     async with three_processes(tmp_path, chance.randrange(10**9), **steady) as processes:
         leader = await processes.leader()
         behind, other = chance.sample([process for process in processes.all if process is not leader], 2)
         await behind.kill()
         await processes.ask([leader, other], "propose", count=200)
-        # raft-engine keeps the block that it has read last, which must not be the one that is missing.
+        # raft-engine caches the last block that it has read. That must not be the block which `behind` needs.
         await leader.ask("propose", count=1)
         leader = await processes.leader()  # on a busy machine it can be the other one by now
         disks.fail(f"node-{leader.number}", f"read {errno.EIO} 0 raftlog")
-        await behind.start()  # it needs what the leader has to read
+        await behind.start()  # to catch it up, the leader must read from its disk
         await processes.until(lambda: leader.stopped is not None, "the leader to stop")
         said = leader.stopped or ""
         assert said.startswith("the log or a snapshot failed, so this node has stopped"), said
@@ -195,7 +195,7 @@ async def test_a_slow_disk_costs_the_others_nothing(tmp_path: pathlib.Path, disk
         before = await one.ask("status")
         for results in await processes.ask(others, "propose", count=500):
             assert results == [1] * 500
-        # More heartbeats than an election needs to be called would be missing by now, and it says so while it waits.
+        # The node logs a warning while the fsync hangs. The hang outlasts an election timeout.
         await until(lambda: one.said("an fsync of the log has been under way for "), "a warning")
         await hangs
         during = await one.ask("status")
@@ -214,7 +214,7 @@ async def test_a_slow_disk_costs_the_others_nothing(tmp_path: pathlib.Path, disk
 
 
 async def open_in_a_process(data_dir: pathlib.Path) -> dict[str, object]:
-    """Start a node there, propose 1 once, and return the sum, or the error and its message."""
+    """Start a node on `data_dir` and propose 1. Return the total, or the error's type and message."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, str(HERE / "opening_node.py"), str(data_dir), stdout=subprocess.PIPE, stderr=subprocess.PIPE
     )
@@ -283,7 +283,7 @@ async def test_a_file_in_the_place_of_the_directory_is_named(tmp_path: pathlib.P
 
 
 QUICK = aioraft.Config(election_timeout=0.02, heartbeat_interval=0.004, close_timeout=1.0)
-# Each names the file, and says what was expected and what was found.
+# Patterns of the errors with which a node may refuse a directory. Each names the damaged file.
 REFUSALS = (
     r"(?P<path>\S+) has lost acknowledged writes: batch \d+ was durable, and only \d+ can be read; restore the file, or ",
     r"(?P<path>\S+) is damaged: .+; restore it, or remove this node from the cluster and let a new one take its place",
@@ -293,7 +293,7 @@ REFUSALS = (
 
 
 class Numbers(aioraft.StateMachine[int]):
-    """Keeps what it was given, in order."""
+    """Records the applied commands in order."""
 
     def __init__(self) -> None:
         self.seen: list[bytes] = []
@@ -311,21 +311,21 @@ def alone(data_dir: pathlib.Path, machine: Numbers) -> aioraft.Node[int]:
 
 
 class Stopped:
-    """The directory of a node that has stopped, and what was acknowledged before."""
+    """The files of a stopped node, and the commands that the node had acknowledged."""
 
     def __init__(self, folder: pathlib.Path, acknowledged: list[bytes], guarded: int) -> None:
         self.files = {
             path.relative_to(folder): path.read_bytes() for path in sorted(folder.rglob("*")) if path.is_file()
         }
         self.acknowledged = acknowledged
-        self.guarded = guarded  # so many of them are vouched for by the tail guard
+        self.guarded = guarded  # how many of these commands the guard file records as synced
 
     @property
     def newest(self) -> pathlib.Path:
         return max(path for path in self.files if path.suffix == ".raftlog")
 
     def used(self, path: pathlib.Path) -> int:
-        """Without the zeros that are allocated ahead."""
+        """Return the file's length without the preallocated zeros at its end."""
         return len(self.files[path].rstrip(b"\0"))
 
     def write(self, folder: pathlib.Path, changes: dict[pathlib.Path, bytes | None]) -> None:
@@ -336,7 +336,7 @@ class Stopped:
 
 
 async def propose_some(node: aioraft.Node[int], count: int, chance: random.Random) -> list[bytes]:
-    """One by one, so that each has a batch of its own in the log."""
+    """Propose random commands one by one, so that each has its own batch in the log."""
     commands = [b"%d " % number + chance.randbytes(chance.choice((5, 100, 1500))) for number in range(count)]
     for command in commands:
         await node.propose(command)
@@ -352,7 +352,7 @@ async def closed_in_good_order(folder: pathlib.Path, chance: random.Random) -> S
 
 
 async def killed_at_work(folder: pathlib.Path, chance: random.Random) -> Stopped:
-    """As a kill leaves it, with the oldest guard that may be beside it: its last period spans the last commands."""
+    """Return a directory as a kill leaves it, with an outdated guard file that does not cover the last ten commands."""
     before = await closed_in_good_order(folder, chance)
     image = folder.with_name("image")
     async with alone(folder, Numbers()) as node:
@@ -363,7 +363,7 @@ async def killed_at_work(folder: pathlib.Path, chance: random.Random) -> Stopped
 
 
 async def opens_whole_or_is_refused(folder: pathlib.Path, stopped: Stopped) -> str | None:
-    """Start a node there; the sentence of its refusal, if it refuses."""
+    """Start a node on `folder`. Return the error message if it refuses, else check its commands and return None."""
     machine = Numbers()
     try:
         async with alone(folder, machine) as node:
@@ -459,7 +459,7 @@ async def test_an_older_copy_of_the_directory_is_refused_by_the_others(tmp_path:
         (tmp_path / "older").rename(data_dir)
         await one.start()
         sentence = f"node {one.number} comes with boot 2, but boot 3 was seen before: its data directory was rolled back or copied"
-        for process in processes.all:  # it says so on both sides
+        for process in processes.all:  # both sides log the refusal
             await until(functools.partial(process.said, sentence), f"node {process.number} to refuse it")
         await processes.ask(others, "propose", count=50)
         assert (await one.ask("status"))["commit"] < (await others[0].ask("status"))["commit"]

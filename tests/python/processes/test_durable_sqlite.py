@@ -40,9 +40,8 @@ def test_effect_and_position_are_stored_together(tmp_path: pathlib.Path) -> None
     assert accounts.durable_applied() is None
     assert accounts.apply(entry(5, "alice", 3)) == 3
     for wrong in (b"[1]", b"no json", b'["alice", "much"]', b'["alice", 1e99]'):
-        with pytest.raises(
-            (ValueError, OverflowError)
-        ):  # results: nothing has changed, and the log goes on behind them
+        # These errors are results: the database is unchanged, and later entries are applied.
+        with pytest.raises((ValueError, OverflowError)):
             accounts.apply(aioraft.Entry(6, 1, wrong))
     assert Accounts(tmp_path / "db").durable_applied() == (5, 1)
     assert accounts.apply(entry(7, "alice", -1)) == 2
@@ -94,7 +93,7 @@ async def test_the_program_goes_on_where_it_was_killed(tmp_path: pathlib.Path) -
 
 
 async def live(folder: pathlib.Path, start: int, port: int, lines: int, then_s: float) -> list[list[Any]]:
-    """Start the program, kill it `then_s` after it has said so many lines, and return what it said."""
+    """Start the program, and kill it `then_s` seconds after it has printed `lines` lines. Return its output."""
     with (folder / "log").open("ab") as log:
         arguments = [str(PROGRAM), str(folder), str(start), str(port)]
         process = await asyncio.create_subprocess_exec(
@@ -133,7 +132,7 @@ async def test_killed_at_random_points_each_command_is_applied_once(
     with reserved_addresses(1) as members:
         port = int(members[1].rsplit(":", 1)[1])
         for start in range(ROUNDS):
-            # At a start, or somewhere in a life. The last one is long enough to have commands acknowledged.
+            # Kill it during its start, or later. The last run is long enough to acknowledge commands.
             lines = 100 if start == ROUNDS - 1 else chance.choice([1, 2, 3, chance.randrange(1, 400)])
             said = await live(tmp_path, start, port, lines, chance.uniform(0, 0.02))
             (kind, held), *rest = said
@@ -141,7 +140,7 @@ async def test_killed_at_random_points_each_command_is_applied_once(
             for kind, *what in rest:
                 assert kind != "doubled", what
                 if kind == "applies" and held is not None:
-                    assert what[0] > held[0]  # not one of those that it holds
+                    assert what[0] > held[0]  # it applies no entry that the database already has
                 restores += kind == "restores"
             acknowledged |= {what[0] for kind, *what in rest if kind == "acknowledged"}
             assert FAULT.search((tmp_path / "log").read_text()) is None

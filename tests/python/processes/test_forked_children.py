@@ -37,7 +37,7 @@ def node(address: str, folder: pathlib.Path) -> aioraft.Node[int]:
 async def outlived(
     address: str, folder: pathlib.Path, how: str, end: str
 ) -> AsyncIterator[tuple[asyncio.subprocess.Process, int]]:
-    """Run a node whose process has forked; yields the process and its child, which lives as long as this."""
+    """Run a node whose process forks. Yield the process and the child's pid, and kill both at the end."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, str(HERE / "forking_node.py"), address, str(folder / "data"), str(folder / "clients")),
         *(how, end),
@@ -52,12 +52,12 @@ async def outlived(
         yield process, child
     finally:
         if child:
-            with open(os.pidfd_open(child), closefd=True) as ended:  # it is not this process' child
+            with open(os.pidfd_open(child), closefd=True) as ended:  # a pidfd, because `wait` works only for children
                 os.kill(child, signal.SIGKILL)
                 assert select.select([ended], [], [], DEADLINE_S)[0]
         if process.returncode is None:
             process.kill()
-        await process.communicate()  # the child had the other end, too
+        await process.communicate()  # the forked child also had the pipe open
 
 
 async def test_a_killed_node_is_started_again_beside_its_forked_child(tmp_path: pathlib.Path) -> None:
@@ -69,7 +69,7 @@ async def test_a_killed_node_is_started_again_beside_its_forked_child(tmp_path: 
             await process.wait()
             async with node(members[1], tmp_path) as again:
                 assert await again.propose(b"1", timeout=DEADLINE_S) == 3
-            os.kill(child, 0)  # it lives
+            os.kill(child, 0)  # raises if the child has ended
 
 
 @pytest.mark.parametrize("how", ["by Python", "beside Python"])

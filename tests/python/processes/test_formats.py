@@ -15,12 +15,12 @@ from aioraft import _core
 
 ARCHIVES = sorted(make_archive.HERE.glob("format-*.tar.gz"))
 WITHOUT_GROUPS = [archive for archive in ARCHIVES if "replicas" not in archive.name]
-"""Those whose snapshot has no table of groups."""
+"""The archives whose snapshot has no table of groups."""
 BACKUPS = sorted(make_archive.HERE.glob("backup-*.tar.gz"))
 
 
 def unpacked(archive: pathlib.Path, folder: pathlib.Path, name: str = "data") -> tuple[pathlib.Path, dict[str, Any]]:
-    """Return the data directory or the backup, and what is in it."""
+    """Unpack an archive. Return the path of the data directory or backup, and its expected contents."""
     with tarfile.open(archive) as tar:
         tar.extractall(folder, filter="data")
     return folder / name, json.loads((folder / "expected.json").read_text())
@@ -50,7 +50,7 @@ async def test_a_directory_of_an_earlier_format_opens(archive: pathlib.Path, tmp
     of_shops = [(stored["snapshot"], None) for stored in stored_shops.values()]
     assert sorted(snapshots) == sorted([(expected["snapshot"], None), *of_shops])
     assert expected["snapshot"] in [it["index"] for it in report["snapshots"] if it["named"]]
-    for more in (1, 2):  # what it writes can be opened again
+    for more in (1, 2):  # the second pass opens the directory as the first pass left it
         stock = make_archive.Stock()
         async with make_archive.node(data_dir, stock) as node:
             assert await node.propose(b'["nut", 1]') == expected["items"]["nut"] + more
@@ -124,7 +124,7 @@ async def test_a_backup_without_groups_is_a_snapshot_file_of_any_release(
 async def test_a_backup_without_groups_keeps_the_first_format(
     tmp_path: pathlib.Path, shops: list[str], number: int
 ) -> None:
-    """Releases that know no groups in backups can restore it."""
+    """So releases whose backups have no groups can restore it."""
     await make_archive.back_up(tmp_path, *shops)
     assert format_of(tmp_path / "backup") == number
 

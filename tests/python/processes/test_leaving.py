@@ -1,4 +1,4 @@
-"""A web server that is told to end: first nobody is sent to it any more, then another node leads, then it closes."""
+"""A web server that gets SIGTERM first reports that it is not ready, then transfers leadership, and then closes."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ async def test_a_leader_hands_over_while_requests_are_answered(server: str, kind
             leader = (await others[0].wait_for_leader()).leader
             if leader != 1:
                 await others[(leader or 2) - 2].transfer_leader(1)
-            events = await session.get(f"{url}/events")  # which must not keep the server from ending
+            events = await session.get(f"{url}/events")  # an open stream must not block the shutdown
 
             process.send_signal(signal.SIGTERM)
             seen: list[tuple[int, str]] = []
@@ -62,7 +62,7 @@ async def test_a_leader_hands_over_while_requests_are_answered(server: str, kind
                 while True:
                     seen.append(await look(session, url))
             assert any(node.status().role == "leader" for node in others), "another one led before the listener closed"
-            assert await process.wait() in (0, -signal.SIGTERM)  # uvicorn ends by the signal that it was sent
+            assert await process.wait() in (0, -signal.SIGTERM)  # uvicorn re-raises the signal
             assert process.stderr is not None
             assert await process.stderr.read() == b""
             events.close()
@@ -93,7 +93,7 @@ async def test_what_is_passed_on_ends_when_the_leader_is_frozen(
             return web.Response(text="led here")
 
         app = web.Application()
-        app.router.add_get("/raft/events", here)  # which the process has, and which never ends
+        app.router.add_get("/raft/events", here)  # the leader's process serves this path as an endless stream
         aioraft.aiohttp.setup(app, others[0])
         url = await stack.enter_async_context(running(app))
         await stack.enter_async_context(others[1])
@@ -144,7 +144,7 @@ async def ended(process: asyncio.subprocess.Process) -> None:
 
 
 async def look(session: ClientSession, url: str) -> tuple[int, str]:
-    """What readiness is, and the role right behind it."""
+    """Return the HTTP status of /readyz, and the node's role just afterwards."""
     async with session.get(f"{url}/readyz") as response:
         status = response.status
     async with session.get(f"{url}/status") as response:

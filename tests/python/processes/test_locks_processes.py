@@ -1,4 +1,6 @@
-"""Locks and ticks over real processes that are killed, or stand still: what each of them wrote down, judged by the clock they share.
+"""Locks and timers in real processes that are killed or frozen.
+
+The processes append their actions to a shared file. The tests compare the times, which come from a shared clock.
 
 Tests rules L1 and L2 of docs/internals.md.
 """
@@ -30,14 +32,14 @@ TTL_S = 1.0
 
 
 class Locking(Processes):
-    """Replicas that write down what they do, and when."""
+    """Replicas that record when they hold the lock and which ticks they run."""
 
     program = HERE / "locking_node.py"
 
 
 @dataclasses.dataclass
 class Span:
-    """One holds the lock."""
+    """A period in which one process held the lock."""
 
     token: int
     incarnation: str
@@ -46,12 +48,12 @@ class Span:
 
 
 def lines_in(notes: pathlib.Path) -> Iterator[Any]:
-    """What they have written so far."""
+    """Return the records that the processes have written so far."""
     return map(json.loads, notes.read_text().splitlines() if notes.exists() else ())
 
 
 def read(notes: pathlib.Path) -> list[Span]:
-    """In the order in which the lock was had."""
+    """Return the spans, in the order of their beginnings."""
     spans: dict[int, Span] = {}
     for token, incarnation, what, at in lines_in(notes):
         if what == "in":
@@ -63,7 +65,7 @@ def read(notes: pathlib.Path) -> list[Span]:
 
 
 def holders(notes: pathlib.Path) -> set[str]:
-    """The numbers of the nodes that have had it."""
+    """Return the numbers of the nodes that have held the lock."""
     return {span.incarnation[0] for span in read(notes)}
 
 
@@ -79,7 +81,7 @@ async def test_one_holds_it_at_a_time_while_processes_are_killed(tmp_path: pathl
             victim = chance.choice(processes.all)
             await victim.kill()
             killed_at[victim.incarnation] = boottime()
-            if chance.random() < 0.5:  # its lease ends, or its next start frees the lock
+            if chance.random() < 0.5:  # either let the lease expire, or let the restart free the lock
                 await asyncio.sleep(TTL_S)
             await processes.start()
             await victim.ask("contend", **contending)
@@ -105,7 +107,7 @@ async def test_a_process_that_stood_still_hears_that_it_lost_the_lock(tmp_path: 
         still.send_signal(signal.SIGCONT)
         await until(lambda: read(notes)[0].end is not None, "the first one to end")
         first, second = read(notes)
-        # Nothing can have stopped it in time: that is what the token is for.
+        # A frozen holder cannot be cancelled in time, so the spans overlap. Fencing tokens exist for this case.
         assert first.end is not None
         assert first.end > second.begin
         assert second.token > first.token
@@ -113,7 +115,7 @@ async def test_a_process_that_stood_still_hears_that_it_lost_the_lock(tmp_path: 
 
 
 def read_ticks(notes: pathlib.Path) -> dict[str, dict[int, float]]:
-    """When the ticks of each timer were due, by their tokens."""
+    """Return the scheduled times of each timer's ticks, by token."""
     ticks: dict[str, dict[int, float]] = {"every": {}, "cron": {}}
     for token, _, timer, scheduled in lines_in(notes):
         assert ticks[timer].setdefault(token, scheduled) == scheduled, "one token for two ticks"
@@ -133,7 +135,7 @@ async def test_every_tick_is_worked_at_and_claimed_once_while_processes_are_kill
             await processes.start()
             await victim.ask("tick", **ticking)
         healed_at = time.time()
-        # Of both, since a tick has to lie behind another one to show that none was left out.
+        # Wait for two ticks, because only consecutive ticks can show that none was skipped.
         await until(
             lambda: sum(at > healed_at for at in read_ticks(notes)["cron"].values()) >= 2, "two ticks after all that"
         )

@@ -1,4 +1,4 @@
-"""Members change while processes are killed: what was begun is gone on with, and no command is lost or doubled."""
+"""Membership changes while processes are killed: each change completes, and no command is lost or applied twice."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Managing(Processes):
 
 @asynccontextmanager
 async def growing(folder: pathlib.Path, seed: int, most: int) -> AsyncIterator[tuple[Managing, list[Process]]]:
-    """Three replicas, and those that are to join."""
+    """Yield three running replicas, and `most` unstarted ones that can join."""
     with reserved_addresses(3 + most) as free:
         async with three_of_kind(Managing, folder, seed) as processes:
             newcomers: list[Process] = []
@@ -61,9 +61,9 @@ async def test_all_are_replaced_one_by_one_while_whoever_does_it_is_killed(tmp_p
             caller = chance.choice(stay)
             arguments = {"old": old.number, "new": new.number, "address": ":".join(map(str, new.address))}
             _ = caller.asking("replace", **arguments)
-            await asyncio.sleep(chance.uniform(0, 0.1))  # somewhere in between
+            await asyncio.sleep(chance.uniform(0, 0.1))  # at a random moment of the replacement
             await caller.kill()
-            # Another one, or the same one again.
+            # Retry on the restarted caller, or on another node.
             if chance.random() < 0.5:
                 await processes.start()
                 again = caller

@@ -1,4 +1,4 @@
-"""What a node makes of strangers, of peers that do not belong, and of addresses that lead nowhere; and what it says."""
+"""How a node handles and logs unknown connections, peers that it must refuse, and unreachable addresses."""
 
 from __future__ import annotations
 
@@ -30,25 +30,25 @@ pytestmark = pytest.mark.asyncio
 
 QUICK = aioraft.Config(election_timeout=0.3, heartbeat_interval=0.03, close_timeout=1.0)
 IN_FLIGHT = 8
-# As in src/transport: what a handshake's frame begins with, and the bounds on strangers.
+# As in src/transport: the header of a handshake frame, and the limit on unfinished handshakes per address.
 HEADER = struct.Struct("<IBBQ")
 HELLO, REFUSE, HANDSHAKE_FORMAT = 1, 3, 1
 PER_ADDRESS_MAX = 64
-A_FEW_FILES = 10  # of the connections among the nodes, which come and go
+A_FEW_FILES = 10  # margin for connections between the nodes, which come and go
 
 
-# Strangers
+# Strangers: connections that do not come from a node of the cluster
 
 
 def hello(to: int, *, version: int = 1, cluster: bytes = b"default") -> bytes:
-    """What a node that calls itself the next one says to node `to`; see src/transport/handshake/mod.rs."""
+    """Return a Hello frame to node `to` that claims to be from the next node; see src/transport/handshake/mod.rs."""
     body = struct.pack("<BBB", version, version, 1) + bytes(32) + struct.pack("<5Q", 1, 1 + to % 3, to, 1, 1)
     body += b"".join(struct.pack("<I", len(text)) + text for text in (cluster, b"host:1", b"")) + bytes(24)
     return HEADER.pack(len(body), HANDSHAKE_FORMAT, HELLO, 0) + body
 
 
 def strangers(number: int) -> dict[str, tuple[bytes, str | None]]:
-    """What strangers say to node `number`, and what they are told: None if they are waited for."""
+    """Return the bytes that each stranger sends to node `number`, and the expected refusal (None if the node waits)."""
     return {
         "garbage": (os.urandom(4096).replace(b"\0", b"x"), "this is not an aioraft peer"),
         "http": (b"GET / HTTP/1.1\r\nHost: node\r\n\r\n", "this is not an aioraft peer"),
@@ -61,7 +61,7 @@ def strangers(number: int) -> dict[str, tuple[bytes, str | None]]:
 
 
 def figures(process: Process) -> dict[str, int]:
-    """What the process takes of the machine."""
+    """Return the process's resident memory, and its numbers of threads and open files."""
     assert process._process is not None
     folder = pathlib.Path(f"/proc/{process._process.pid}")
     status = dict(line.split(":", 1) for line in (folder / "status").read_text().splitlines())
@@ -86,7 +86,7 @@ async def test_strangers_on_the_port_cost_nothing_and_are_told_why(tmp_path: pat
                     stranger = stack.enter_context(socket.create_connection(one.address, timeout=DEADLINE_S))
                     stranger.sendall(says)
                     if answer is None:
-                        continue  # it says nothing more, and hears nothing
+                        continue  # this stranger stays silent, and gets no reply
                     heard = await asyncio.to_thread(heard_by, stranger)
                     if what != "garbage" or heard:
                         assert HEADER.unpack_from(heard)[2] == REFUSE, (what, heard)
@@ -99,7 +99,7 @@ async def test_strangers_on_the_port_cost_nothing_and_are_told_why(tmp_path: pat
         assert after["threads"] == before["threads"]
         assert after["files"] <= before["files"] + PER_ADDRESS_MAX + A_FEW_FILES
         assert after["rss_kib"] < before["rss_kib"] + 32 * 1024, "the load's log grows meanwhile, by far less"
-        # What is no frame is one reason, whatever it is.
+        # The node limits repeated log lines by reason. All data that is not a frame counts as one reason.
         for answer in ("this is not an aioraft peer", "speaks protocol versions 9 to 9", "this is cluster"):
             await until(functools.partial(one.said, answer), f"node {one.number} to say {answer!r}")
             lines = [line for line in one.log.read_text().splitlines() if answer in line]
@@ -110,7 +110,7 @@ async def test_strangers_on_the_port_cost_nothing_and_are_told_why(tmp_path: pat
 
 def heard_by(stranger: socket.socket) -> bytes:
     heard = b""
-    with contextlib.suppress(ConnectionError):  # what it said beyond is not read
+    with contextlib.suppress(ConnectionError):  # the node may close with unread data, which resets the connection
         while part := stranger.recv(4096):
             heard += part
     return heard
@@ -153,7 +153,7 @@ def is_dropped(connection: socket.socket) -> None:
 
 
 class Nodes:
-    """Nodes in this process, each with a directory of its own, and what they log."""
+    """Nodes in this process, each with its own directory, and their log records."""
 
     def __init__(self, folder: pathlib.Path, members: dict[int, str], log: pytest.LogCaptureFixture) -> None:
         self.folder = folder
@@ -189,7 +189,7 @@ class Nodes:
             await node.aclose()
 
     def said(self, number: int, text: str, **fields: Any) -> list[logging.LogRecord]:
-        """What node `number` logged that contains `text`, with these fields."""
+        """Return the log records of node `number` that contain `text` and have these fields."""
         fields["node"] = number
         return [
             record
@@ -202,7 +202,7 @@ class Nodes:
         return self.said(number, text, **fields)
 
     async def both_say(self, one: int, other: int, text: str) -> None:
-        """Both log it, and each names the other."""
+        """Wait until both nodes have logged `text`, each with the other as `peer`."""
         await self.says(one, text, peer=other)
         await self.says(other, text, peer=one)
 
@@ -339,7 +339,7 @@ async def test_connections_that_carry_nothing_any_more_are_replaced(nodes: Nodes
             tunnel.forget()
         one, *_ = nodes.running
         assert await one.propose(b"1", timeout=DEADLINE_S) == 1
-        # The first of two nodes that notices it replaces their connection.
+        # Only the first of two nodes to notice the silence may log it, because it replaces their connection.
         await until(
             lambda: any(nodes.said(number, "it is silent: nothing came for") for number in listening),
             "one to notice it",
@@ -418,7 +418,7 @@ async def test_a_name_that_has_no_address_is_named_and_tried_again(nodes: Nodes)
     one = await nodes.start(1, members=nodes.members | {2: "node-2.invalid:7400"})
     await nodes.says(1, "cannot reach node 2, still trying: node-2.invalid:7400 cannot be looked up", peer=2)
     await until(lambda: "cannot be looked up" in trouble(one, 2), "the status to say so")
-    # It comes to be where it is, and says so itself.
+    # Node 2 starts at a reachable address, and advertises that address to its peers.
     members = nodes.members | {2: "node-2.invalid:7400"}
     two = await nodes.start(2, members=members, listen=nodes.members[2], advertise=nodes.members[2])
     await nodes.start(3, members=members)
@@ -427,7 +427,7 @@ async def test_a_name_that_has_no_address_is_named_and_tried_again(nodes: Nodes)
     await until(lambda: trouble(one, 2) == "", "no more trouble")
 
 
-# What is said
+# Error messages and log lines
 
 
 async def test_errors_before_formation_name_who_is_missing_and_why(nodes: Nodes) -> None:
@@ -501,7 +501,7 @@ async def test_the_shape_of_a_handshake_is_the_one_that_strangers_imitate() -> N
     assert len(hello(1)) == HEADER.size + 3 + 32 + 40 + 3 * 4 + len(b"defaulthost:1") + 24
 
 
-# Forming the cluster over connections that lose what they carry
+# Forming the cluster over connections that lose data
 
 
 async def frame(reader: asyncio.StreamReader) -> bytes:
@@ -510,7 +510,10 @@ async def frame(reader: asyncio.StreamReader) -> bytes:
 
 
 async def test_a_word_on_the_formation_that_a_connection_has_lost_is_said_again(tmp_path: pathlib.Path) -> None:
-    """What node 1 says to node 2 is lost behind the handshake; node 2's own connection holds. Then the first breaks."""
+    """A proxy drops all that node 1 sends to node 2 after the handshake, and later closes that connection.
+
+    Node 1 must then send its formation message again.
+    """
     swallowed: list[asyncio.StreamWriter] = []
     passing = asyncio.Event()
     with reserved_addresses(2) as listening:
@@ -535,7 +538,7 @@ async def test_a_word_on_the_formation_that_a_connection_has_lost_is_said_again(
 
         proxy = await asyncio.start_server(carry, "127.0.0.1", 0)
         to_two = "{}:{}".format(*proxy.sockets[0].getsockname())
-        # On a busy machine, node 2 would soon replace the connection, on which nothing comes.
+        # With a short election timeout, node 2 could replace the silent connection too early on a busy machine.
         patient = dataclasses.replace(QUICK, election_timeout=3.0)
         members = {1: listening[1], 2: to_two}
         nodes = [
@@ -591,7 +594,8 @@ async def test_what_is_too_long_for_the_leader_fails_at_once_and_others_go_on(no
     with pytest.raises(aioraft.ProposalTooLargeError, match="max_entry_bytes = 1024 of node 2, which leads"):
         await refused
     assert one.status().reproposals == 0
-    async with aioraft.connect(f"unix:{socket_of_one}") as client:  # which stays there, and does not go to the leader
+    # A client on a Unix socket does not switch to the leader.
+    async with aioraft.connect(f"unix:{socket_of_one}") as client:
         with pytest.raises(aioraft.NotCommittedError, match="max_entry_bytes = 1024 of node 2, which leads"):
             await client.propose(long)
     await led_by([one, *others], 1)

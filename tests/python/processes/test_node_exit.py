@@ -1,4 +1,4 @@
-"""Node, in processes that interrupt it, close it or end under it: every await ends, and so does the process."""
+"""Programs that interrupt a node, close it, or exit while it runs: every await ends, and so does the process."""
 
 from __future__ import annotations
 

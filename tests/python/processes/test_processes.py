@@ -1,4 +1,4 @@
-"""Three real processes that are killed, restarted and held up; and single ones that end in every way.
+"""Clusters of three real processes that are killed, restarted or stalled, and the ways in which one process can end.
 
 Tests rule D2 of docs/internals.md.
 """
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.asyncio
 
 IN_FLIGHT = 16
 PRODUCTION = {field: getattr(aioraft.Config(), field) for field in ("election_timeout", "heartbeat_interval")}
-A_MOMENT_S = 20.0  # on a machine that is busy; an end that waits for what does not come takes a minute at least
+A_MOMENT_S = 20.0  # margin for a busy machine; an exit that hangs takes at least a minute
 
 
 # Killed
@@ -91,7 +91,7 @@ async def test_the_others_go_on_while_one_is_restarted(tmp_path: pathlib.Path, h
 
 async def test_one_that_was_down_catches_up_and_reads_the_same_commits(tmp_path: pathlib.Path) -> None:
     chance = make_random()
-    # Little is kept in memory and little fits into a message, so that what is missing is read from disk, in parts.
+    # A small cache and small messages make the leader read the missing entries from disk, in several parts.
     small = {"entry_cache_bytes": 64 * 1024, "max_message_bytes": 16 * 1024}
     async with three_processes(tmp_path, chance.randrange(10**9), **small) as processes:
         late = chance.choice(processes.all)
@@ -107,7 +107,7 @@ async def test_one_that_was_down_catches_up_and_reads_the_same_commits(tmp_path:
         assert sequences == [[report["sequence"]] * 2] * 3
 
 
-# Held up
+# Stalled
 
 
 async def test_a_leader_whose_application_blocks_its_loop_leads_on(tmp_path: pathlib.Path) -> None:
@@ -138,7 +138,7 @@ async def test_a_leader_whose_application_blocks_its_loop_leads_on(tmp_path: pat
             status = report["status"]
             assert (status["term"], status["leader"]) == (before[leader.number].term, leader.number)
             assert status["python_applied"] >= at_last["commit"]
-            assert status["longest_drain_ns"] < seconds * 1e9  # it was the application that held the loop
+            assert status["longest_drain_ns"] < seconds * 1e9  # the application blocked the loop, not aioraft
         assert {process.number: process.leaderships[-1] for process in processes.all} == before
         assert {process.number: len(process.leaderships) for process in processes.all} == changes
         await processes.assert_counted_once()
@@ -156,7 +156,7 @@ async def test_a_state_machine_that_takes_a_second_holds_up_its_own_callers_only
         others = [process for process in processes.all if process is not leader]
         slow = leader if role == "leader" else others[0]
         quick = [process for process in processes.all if process is not slow]
-        await processes.ask(quick, "propose", count=1000)  # so that every buffer has its size
+        await processes.ask(quick, "propose", count=1000)  # warm up, so that all buffers reach their full size
         await processes.ask(processes.all, "report")
         before = {process.number: process.leaderships[:] for process in processes.all}
         resident_bytes = slow.resident_bytes
@@ -170,12 +170,13 @@ async def test_a_state_machine_that_takes_a_second_holds_up_its_own_callers_only
         status = await slow.ask("status")
         behind = len(quick) * rounds * 1000
         assert status["commit"] - status["python_applied"] > 0.9 * behind
-        # A third of it is due to the allocator and the way in; without the limits it is all of it and more.
+        # The allocator and receive buffers take about a third of the backlog's size. Without the limits, memory would
+        # grow by more than the whole backlog.
         behind_bytes = behind * sum(PADDING_BYTES) / len(PADDING_BYTES)
         assert slow.resident_bytes - resident_bytes < 2 / 3 * behind_bytes
-        # What is proposed here waits for room; one may just have got it.
+        # This node's further proposals wait for room. One slot may just have become free.
         assert most_pending - 1 <= status["pending_proposals"] <= most_pending
-        # The engine went on, and nobody noticed anything.
+        # The engine kept up, and no node saw a change of the leader.
         assert status["applied"] == status["commit"]
         assert status["role"] == role
         assert all(peer["connected"] for peer in status["peers"])
@@ -209,7 +210,7 @@ async def test_a_cluster_that_restarts_with_a_long_log_answers_once_it_is_applie
 async def test_a_signal_ends_the_process_within_the_close_timeout(
     tmp_path: pathlib.Path, number: signal.Signals, size: int
 ) -> None:
-    with reserved_addresses(size) as members:  # alone among three it has calls that nobody will ever answer
+    with reserved_addresses(size) as members:  # as the only running node of three, its calls never complete
         process = await start_ending("until_signalled", members, tmp_path)
         try:
             await said(process, "working")
@@ -241,12 +242,12 @@ async def test_a_signal_ends_the_process_within_the_close_timeout(
     ],
 )
 async def test_an_interpreter_ends_without_aclose(tmp_path: pathlib.Path, way: str, status: int, keep: str) -> None:
-    complaints = {  # Python's own, about the application
+    complaints = {  # Python's own messages about the application's mistakes
         "raising": "Traceback .*LookupError: the application's own fault\n",
         "leaving_the_loop_open": "(Task was destroyed but it is pending!\ntask: [^\n]*\n)*",
     }
     with reserved_addresses(1) as members:
-        for _ in range(2):  # the second finds what the first left
+        for _ in range(2):  # the second run opens the directory that the first left
             process = await start_ending(way, members, tmp_path, {"KEEP_NODE": keep})
             try:
                 ending_at = await said(process, "ending")
@@ -275,7 +276,7 @@ async def start_ending(
 
 
 async def said(process: asyncio.subprocess.Process, event: str) -> float:
-    """Wait until the process says it, and return when it said so, on the clock that all processes share."""
+    """Wait until the process prints `event`. Return the event's time on the monotonic clock, which processes share."""
     assert process.stdout is not None
     async with asyncio.timeout(DEADLINE_S):
         async for line in process.stdout:

@@ -1,4 +1,4 @@
-"""Nodes that find their places by their names: they found a cluster once, join one, resume, and take a lost one's place."""
+"""Nodes that start with `name` and `seeds`: they found a cluster once, join it, restart, or replace a lost member."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ async def clusters(folder: pathlib.Path, addresses: list[str]) -> AsyncIterator[
 
 
 def members(node: aioraft.Node[int]) -> dict[int, bool]:
-    """Whether each votes."""
+    """Return whether each member votes, by id."""
     status: Status = node.status()
     return {peer.id: peer.votes for peer in status.peers} | {status.id: status.votes}
 
@@ -150,7 +150,7 @@ async def test_wrong_arguments(changes: dict[str, Any], expected: str) -> None:
     with pytest.raises(aioraft.ConfigError) as caught:
         aioraft.Node(**(RIGHT | changes), data_dir=None, state_machine=machine)
     assert expected in str(caught.value)
-    aioraft.Node(**RIGHT, data_dir=None, state_machine=machine)  # it is free
+    aioraft.Node(**RIGHT, data_dir=None, state_machine=machine)  # the failed call has not claimed `machine`
 
 
 async def test_it_has_no_id_before_it_has_a_place() -> None:
@@ -285,7 +285,7 @@ async def test_an_id_that_was_given_to_nobody_leaves_when_its_name_votes(
 ) -> None:
     async with clusters(tmp_path, addresses) as cluster:
         (first, *_) = await cluster.start(0, 1, 2)
-        # As one that was killed when it had its place, and had written nothing yet.
+        # Simulate a node that was killed after it got an id, and before it wrote anything.
         orphan, _ = await asyncio.to_thread(
             AdminClient(addresses[0], cluster="default").join, "app-3", 77, addresses[3], {}, 5.0
         )
@@ -296,7 +296,7 @@ async def test_an_id_that_was_given_to_nobody_leaves_when_its_name_votes(
 
 
 async def test_a_member_without_a_name_is_known_by_its_address(tmp_path: pathlib.Path, addresses: list[str]) -> None:
-    """As a founder whose disk is lost before the log knows its name; and a cluster that goes over to names."""
+    """This occurs if a founder loses its disk before the log has its name, or if a cluster switches to names."""
     listed = dict(enumerate(addresses[:3], start=1))
     async with clusters(tmp_path, addresses) as cluster:
         static = [
@@ -370,7 +370,7 @@ async def test_the_seeds_are_of_another_cluster(
         starting = asyncio.create_task(stranger.start())
 
         def said() -> list[logging.LogRecord]:
-            # The seed says why it turns the stranger away, too, and says so first.
+            # The seed also logs why it refuses the stranger, and does so first. Select only the stranger's records.
             return [record for record in caplog.records if "'app-3' got no place" in record.getMessage()]
 
         await until(lambda: said() != [], "the stranger to say so")
@@ -399,7 +399,7 @@ async def test_a_node_without_a_place_says_what_it_waits_for(
 # The end of a start
 
 
-@pytest.mark.parametrize("number", [0, 3])  # a founder that waits for the others, and one who would join
+@pytest.mark.parametrize("number", [0, 3])  # a founder that waits for the others, and a node that joins
 @pytest.mark.parametrize("way", ["cancelled", "closed"])
 async def test_a_start_that_ends_early_leaves_nothing_open(
     tmp_path: pathlib.Path, addresses: list[str], number: int, way: str, caplog: pytest.LogCaptureFixture
@@ -426,11 +426,11 @@ async def test_a_start_that_ends_early_leaves_nothing_open(
         if (number, way) != (3, "cancelled"):
             with pytest.raises(aioraft.NodeClosedError):
                 await node.start()
-        # The same place is there for the next one, with whatever was begun.
+        # A later start gets the same id, whatever the interrupted start has written.
         nodes = await cluster.start(0, 1, 2)
         assert [one.id for one in nodes] == [1, 2, 3]
         if (number, way) == (3, "cancelled"):
-            await started(node)  # it had no place yet
+            await started(node)  # the node had no id yet, so it can be started again
             assert node.id == 4
 
 
@@ -441,7 +441,7 @@ async def test_starts_that_are_cancelled_at_any_moment(tmp_path: pathlib.Path, a
         for _ in range(10):
             node = cluster.node(3)
             starting = asyncio.create_task(node.start())
-            await asyncio.sleep(random.uniform(0, 0.15))  # any moment is meant
+            await asyncio.sleep(random.uniform(0, 0.15))  # deliberately a random moment
             starting.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await starting
@@ -463,7 +463,7 @@ class Process:
         self._process: asyncio.subprocess.Process | None = None
 
     async def start(self) -> None:
-        """Return when its imports are done, however long they take on this machine."""
+        """Start the process, and wait until its imports are done, however long they take on this machine."""
         self._process = await asyncio.create_subprocess_exec(
             sys.executable,
             str(HERE / "seeded_node.py"),
@@ -508,7 +508,7 @@ async def test_founders_that_lose_power_at_any_moment_found_one_cluster(
     async with killed_at_last(processes):
         for _ in range(6):
             await asyncio.gather(*(process.start() for process in processes))
-            await asyncio.sleep(random.uniform(0, 0.4))  # any moment is meant
+            await asyncio.sleep(random.uniform(0, 0.4))  # deliberately a random moment
             await asyncio.gather(*(process.kill() for process in processes))
         await asyncio.gather(*(process.start() for process in processes))
         said = [[await process.hear() for _ in range(2)] for process in processes]
@@ -526,7 +526,7 @@ async def test_a_disk_that_is_lost_while_the_founders_meet_never_makes_two_clust
         processes = [Process(cluster.settings(number)) for number in range(3)]
         async with killed_at_last(processes):
             await asyncio.gather(*(process.start() for process in processes))
-            await asyncio.sleep(random.uniform(0, 0.4))  # any moment is meant
+            await asyncio.sleep(random.uniform(0, 0.4))  # deliberately a random moment
             await asyncio.gather(*(process.kill() for process in processes))
             lost = random.randrange(3)
             shutil.rmtree(cluster.directory(lost), ignore_errors=True)
@@ -534,8 +534,9 @@ async def test_a_disk_that_is_lost_while_the_founders_meet_never_makes_two_clust
             sys.stdout.write(f"disk {lost} is lost, the others are {stages}\n")
             await asyncio.gather(*(process.start() for process in processes))
             if "prepared" in stages and "formed" not in stages:
-                # The others have promised that directory to be the founder's. Nothing was committed: it takes an operator.
-                await asyncio.sleep(1)  # time to do wrong in
+                # The other founders have recorded the lost directory's identity. So the cluster does not form until an
+                # operator intervenes. Nothing was committed.
+                await asyncio.sleep(1)  # time in which a faulty cluster would form
                 assert "formed" not in [stage(cluster.directory(number)) for number in range(3)]
                 continue
             heard = await asyncio.gather(*(process.hear() for process in processes))
@@ -553,7 +554,7 @@ async def test_a_joiner_that_is_killed_at_any_moment_joins_once(tmp_path: pathli
         async with killed_at_last([joiner]):
             for _ in range(rounds(2, nightly=6)):
                 await joiner.start()
-                await asyncio.sleep(random.uniform(0, 0.5))  # any moment is meant
+                await asyncio.sleep(random.uniform(0, 0.5))  # deliberately a random moment
                 await joiner.kill()
             await joiner.start()
             number = (await joiner.hear())["id"]

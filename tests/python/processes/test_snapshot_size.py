@@ -1,4 +1,7 @@
-"""A large state in chunks: the loop goes on, memory does not grow. `make test-large` takes 1 GiB, `make test` an eighth."""
+"""Snapshots of a large state, in chunks, neither stall the event loop nor need much memory.
+
+The state has 1 GiB in `make test-large`, and 128 MiB in `make test`.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +24,14 @@ CHUNK_BYTES = 256 * 1024
 STALL_MAX_S = 0.010
 GROWTH_MAX_BYTES = 64 * MIB
 ATTEMPTS = 5
-"""How long a busy machine keeps a thread is known only roughly; a stall that is aioraft's own comes each time."""
+"""Stalls that a busy machine causes can be subtracted only roughly.
+
+A stall that aioraft causes recurs in each attempt.
+"""
 
 
 class Large(Scripted):
-    """Chunks that can be told apart, and the time that making them takes."""
+    """A state of numbered chunks. It measures the time that it spends on the event loop making them."""
 
     def __init__(self, *, in_thread: bool) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""A large state is taken, sent and restored by three processes. `make test-large` has 1 GiB, `make test` a tenth of it."""
+"""Three processes take, send and restore a large snapshot: 1 GiB in `make test-large`, 96 MiB in `make test`."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ MIB = 1 << 20
 STALL_MAX_S = 0.010
 GROWTH_MAX_BYTES = 64 * MIB
 LATENCY_MAX_S = 0.5
-"""Half an election timeout: whatever is not slower never costs a leader."""
+"""Half the election timeout: a delay below this causes no election."""
 ATTEMPTS = 5
-"""A busy machine holds a process up by itself; a stall that is aioraft's own comes each time."""
+"""A busy machine also stalls processes at times. A stall that aioraft causes recurs in each attempt."""
 
 
 class LargeStates(Processes):
@@ -39,7 +39,7 @@ def p99_s(latencies_s: list[float]) -> float:
 
 
 async def latencies_s(processes: list[Process]) -> list[float]:
-    """Return how long proposals of all of `processes` have taken since the last time."""
+    """Return the latencies of the proposals of `processes` since the last call."""
     return [one for process in processes for one in await process.ask("latencies")]
 
 
@@ -57,7 +57,7 @@ async def test_a_large_state_is_taken_sent_and_restored_while_all_goes_on(tmp_pa
         await late.kill()
         await leader.ask("propose", count=100)
 
-        # Nothing else happens: how long is the loop held up?
+        # Without load: measure how long a snapshot stalls the event loop.
         for _ in range(ATTEMPTS):
             await processes.ask(working, "measure memory")
             taken = await leader.ask("take", watch=True)
@@ -67,7 +67,7 @@ async def test_a_large_state_is_taken_sent_and_restored_while_all_goes_on(tmp_pa
             await leader.ask("propose", count=1)
         figures.append(f"taken in {taken['took_s']:.1f} s, stall {stall_s * 1e3:.1f} ms, {taker_grew / MIB:.1f} MiB")
 
-        # A steady load, by itself and while one is taken.
+        # Measure a steady load, first alone and then during a snapshot.
         await processes.ask(working, "load", in_flight=4)
         await processes.more(working, 500)
         before = await latencies_s(working)
@@ -76,7 +76,7 @@ async def test_a_large_state_is_taken_sent_and_restored_while_all_goes_on(tmp_pa
         while_taken = await latencies_s(working)
         figures.append(f"while one is taken: {quantiles(while_taken)}")
 
-        # It is sent, and restored.
+        # The leader sends the snapshot, and `late` restores it.
         await processes.ask(working, "measure memory")
         begun = asyncio.get_running_loop().time()
         await late.start()
@@ -107,7 +107,7 @@ async def test_a_large_state_is_taken_sent_and_restored_while_all_goes_on(tmp_pa
 
 
 async def until_whole(snapshots: pathlib.Path) -> None:
-    """Wait until a whole snapshot is in the directory, for as long as it gets on."""
+    """Wait until a whole snapshot is in the directory. Fail if the transfer stops making progress."""
     received = -1
     while not is_whole(snapshots):
         await until(functools.partial(gets_on, snapshots, received), f"more than {received} bytes of it")
@@ -125,5 +125,5 @@ def gets_on(snapshots: pathlib.Path, received: int) -> bool:
 def received_bytes(snapshots: pathlib.Path) -> int:
     try:
         return sum(file.stat().st_size for file in snapshots.iterdir())
-    except FileNotFoundError:  # it has just got another name
+    except FileNotFoundError:  # a file was just renamed
         return received_bytes(snapshots)

@@ -1,4 +1,4 @@
-"""Snapshots of three real processes under load, and what kills, frozen leaders and slow transfers do to them.
+"""Snapshots of three real processes under load, with kills, frozen leaders and slow transfers.
 
 Tests rules C2 and D1 of docs/internals.md.
 """
@@ -29,7 +29,7 @@ IN_FLIGHT = 8
 OFTEN = {"snapshot_entries": 300, "snapshot_trail": 50}
 MIB = 1 << 20
 SLOW = {"snapshot_rate": 2 * MIB}
-"""With a ballast of a few MiB a transfer takes a second or two: long enough to be met on its way."""
+"""At this rate, a snapshot of a few MiB takes a second or two: long enough to interrupt the transfer."""
 
 
 class Snapshotting(Processes):
@@ -49,7 +49,7 @@ class Snapshotting(Processes):
         return status
 
     async def pass_by(self, late: Process, index: int) -> None:
-        """Have the others compact their logs beyond `index`, so that `late` cannot do without a snapshot."""
+        """Make the other nodes compact their logs beyond `index`, so that `late` needs a snapshot."""
         others = self.others(late)
         while True:
             for process in others:
@@ -61,13 +61,13 @@ class Snapshotting(Processes):
             await self.more(others, 50)
 
     async def assert_all_is_well(self) -> None:
-        """Nothing is lost, doubled, or left over."""
+        """Stop the load. Check that no command is lost or applied twice, and that no old snapshot file remains."""
         await self.stop_load()
         await self.assert_counted_once()
         await self.assert_nothing_left()
 
     async def assert_nothing_left(self) -> None:
-        """Each has the file of one snapshot, the newest, and no other."""
+        """Take a snapshot on each node, and wait until it is the node's only snapshot file."""
         for index, process in zip(await self.ask(self.all, "snapshot"), self.all, strict=True):
             is_alone = functools.partial(has_only_file, process, index)
             await until(is_alone, f"{files(process)} to be that of {index} only")
@@ -83,11 +83,11 @@ def has_only_file(process: Process, index: int) -> bool:
 
 
 def received_bytes(process: Process) -> int:
-    """How much of a snapshot is here that is still being received."""
+    """Return the size of the partly received snapshot files of a node."""
     received = [file for file in files(process) if file.suffix == ".part" and file.name.count("-") == 4]
     size = 0
     for file in received:
-        with contextlib.suppress(FileNotFoundError):  # it has just got another name, or was given up
+        with contextlib.suppress(FileNotFoundError):  # the file was just renamed or deleted
             size += file.stat().st_size
     return size
 
@@ -104,11 +104,11 @@ def often(
 
 
 async def lag(processes: Snapshotting, late: Process) -> int:
-    """Kill `late`, and let the others compact beyond what it has; return what it had."""
+    """Kill `late`, and make the others compact beyond its log. Return another node's last index before the kill."""
     others = processes.others(late)
     last: int = (await processes.status(others[0]))["last_index"]
     await late.kill()
-    # What it has may be a little more than what another had.
+    # The log of `late` may extend a little beyond `last`.
     await processes.more(others, 100)
     await processes.pass_by(late, last + 100 * IN_FLIGHT)
     return last
@@ -171,8 +171,8 @@ async def test_a_reader_that_was_passed_goes_on_where_it_can(tmp_path: pathlib.P
         through = max(report["last_index"] for report in await processes.ask(processes.all, "report"))
         for process in processes.all:
             read = await process.ask("read", after=0, through=through)
-            assert len(read["restarts"]) == 1, read  # one step leads to what is there
-        # Those who start at the same index read the same, whether they were there all the time or restored it.
+            assert len(read["restarts"]) == 1, read  # the first `Compacted` names a readable position
+        # Readers that start at the same index get the same entries, also on the node that restored a snapshot.
         begin = max([(await processes.status(process))["first_index"] for process in processes.all]) - 1
         reads = await processes.ask(processes.all, "read", after=begin, through=through)
         assert [read["restarts"] for read in reads] == [[], [], []]
@@ -247,7 +247,7 @@ async def test_whoever_installs_a_snapshot_is_killed(tmp_path: pathlib.Path, cha
         await late.start()
         await late.ask("hold", stage=RESTORING)
         await processes.until(lambda: RESTORING in late.stages, f"node {late.number} to restore")
-        # It is installed, and the application does not have it yet.
+        # The node has installed the snapshot, but `restore` has not finished.
         await late.kill()
         await processes.more(processes.running, 100)
         await processes.start()
@@ -270,7 +270,7 @@ async def test_whoever_receives_snapshots_is_killed_at_random_moments(
         for _ in range(5):
             await lag(processes, late)
             await late.start()
-            # No moment to wait for, but any: in about this time it hears of the leader, receives, records and restores.
+            # Kill at a random moment. In about a second, the node receives, records and restores the snapshot.
             await asyncio.sleep(chance.uniform(0, 1.0))
         await late.kill()
         await processes.start()
@@ -279,7 +279,7 @@ async def test_whoever_receives_snapshots_is_killed_at_random_moments(
         await processes.assert_all_is_well()
 
 
-# Held up
+# Frozen leaders, and long runs
 
 
 async def test_leaders_change_while_a_snapshot_is_under_way(tmp_path: pathlib.Path, chance: random.Random) -> None:
@@ -295,7 +295,7 @@ async def test_leaders_change_while_a_snapshot_is_under_way(tmp_path: pathlib.Pa
         term = leader.leaderships[-1].term
         leader.send_signal(signal.SIGSTOP)
         try:
-            # Who lags cannot lead, and votes all the same.
+            # The lagging node cannot win the election, but it still votes.
             [other] = processes.others(leader, late)
             await processes.until(
                 lambda: other.leaderships[-1].leader == other.number and other.leaderships[-1].term > term,
@@ -323,7 +323,7 @@ async def test_the_entries_and_files_that_are_kept_stay_few(tmp_path: pathlib.Pa
                     most = max(most, status["last_index"] - status["first_index"])
                 # A node removes files at its next tick, and can take several small snapshots before.
                 await until(lambda: all(len(files(process)) <= 3 for process in processes.all), "few snapshot files")
-        # What came while one was taken and its record written is on top.
+        # Allow for the entries that arrive while a snapshot is taken and recorded in the log.
         assert most < 3 * sum(OFTEN.values()), most
         await processes.assert_all_is_well()
 
@@ -338,7 +338,7 @@ async def test_a_volume_that_runs_short_of_space_has_its_log_truncated(
     async with three_of_kind(Snapshotting, tmp_path, chance.randrange(10**9), **settings) as processes:
         short = chance.choice(processes.others(await processes.leader()))
         disks.fail(f"node-{short.number}", f"space 0 {MIB} *")
-        # More than one file of the log, and too little for a snapshot otherwise.
+        # Enough to fill more than one log file, but too little to trigger a regular snapshot.
         await short.ask("propose", count=3000)
         await until(lambda: short.said("the disk of the data directory is nearly full"), "a warning")
         while (await processes.status(short))["first_index"] < 1000:

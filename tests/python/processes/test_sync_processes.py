@@ -1,4 +1,4 @@
-"""Programs that use `aioraft.sync` fork and end as they like: no hang, no word on standard error, no lock left behind."""
+"""Programs that use `aioraft.sync` can fork and exit freely: they do not hang, print errors or leave locks held."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def node() -> Iterator[aioraft.sync.Node[Never]]:
 def run(how: str, node: aioraft.sync.Node[Never]) -> str:
     program = str(pathlib.Path(synchronous.__file__))
     done = subprocess.run(
-        # Newer Pythons deprecate what one of them does, on purpose: to fork where there are threads.
+        # Some programs deliberately fork while threads run, which newer Pythons deprecate.
         [sys.executable, "-W", "default", "-W", "ignore::DeprecationWarning", program, how, node.address],
         capture_output=True,
         text=True,

@@ -1,4 +1,4 @@
-"""Nodes with TLS: who is let in, who is told why not, and certificates that are renewed under load."""
+"""Nodes with TLS: which peers are admitted, the reasons for refusals, and renewal of certificates under load."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def config(tls: aioraft.TLS | None) -> aioraft.Config:
 
 @contextlib.asynccontextmanager
 async def nodes(certificates: Mapping[int, aioraft.TLS | None]) -> AsyncIterator[list[aioraft.Node[int]]]:
-    """Run a node for each."""
+    """Run a node for each id, with its TLS settings."""
     with reserved_addresses(len(certificates)) as members:
         async with contextlib.AsyncExitStack() as stack:
             yield [
@@ -46,7 +46,7 @@ async def nodes(certificates: Mapping[int, aioraft.TLS | None]) -> AsyncIterator
 
 
 async def ask(node: aioraft.Node[Any], tls: aioraft.TLS | None, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run a command of an operator's."""
+    """Run the `aioraft` command against `node`, by default `aioraft status`."""
     files = {} if tls is None else {"cert": tls.cert, "key": tls.key, "ca": tls.ca}
     options = [word for what, file in files.items() for word in (f"--tls-{what}", str(file))]
     command = [sys.executable, "-m", "aioraft", *(arguments or ("status",)), "--node", node.address, *options]
@@ -84,7 +84,7 @@ async def test_nodes_with_names_find_each_other(tmp_path: pathlib.Path) -> None:
         async with contextlib.AsyncExitStack() as stack:
             await asyncio.gather(*(stack.enter_async_context(node) for node in cluster))
             assert await cluster[0].propose(b"1") == 1
-        # One comes back with an empty disk: it asks the others, who know it by its certificate.
+        # Node 3 returns with an empty disk. It asks the others for a new id, and they accept its certificate.
         shutil.rmtree(tmp_path / "3")
         async with contextlib.AsyncExitStack() as stack:
             again = named()
@@ -196,7 +196,7 @@ async def test_all_certificates_and_their_ca_are_renewed_under_load(
             return count
 
         async def answers(node: aioraft.Node[int], operator: str) -> None:
-            # Commands begin a connection each, and so show which certificates are in use.
+            # Each command opens a new connection, and so shows which certificates the node uses.
             async with asyncio.timeout(DEADLINE_S):
                 while (await ask(node, operators[operator])).returncode != Status.OK:
                     pass
@@ -205,7 +205,7 @@ async def test_all_certificates_and_their_ca_are_renewed_under_load(
         caplog.clear()
         caplog.set_level(logging.DEBUG, logger="aioraft.transport")
         working = [asyncio.create_task(load(node)) for node in cluster]
-        # Both CAs, new certificates, the new CA alone: with each step the nodes still trust each other.
+        # Trust both CAs, replace the certificates, then trust only the new CA. At each step the nodes trust each other.
         trusted.write_bytes(old.file.read_bytes() + new.file.read_bytes())
         for number in members:
             new.tls(f"node-{number}")
@@ -244,7 +244,7 @@ async def test_a_certificate_that_is_about_to_expire_is_warned_of_until_it_is_re
         authority.tls("node")
         async with asyncio.timeout(DEADLINE_S):
             while node.status().certificates_trouble is not None:
-                await ask(node, operator)  # a connection has the files looked at, once a second at most
+                await ask(node, operator)  # a connection makes the node check its files, at most once a second
         assert (await ask(node, operator)).returncode == Status.OK
 
 

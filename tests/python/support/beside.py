@@ -1,4 +1,4 @@
-"""What tests of coordination share: work that goes on beside a test, and the only place where one may be at a time."""
+"""Helpers for tests of locks and elections: background tasks, and a check of mutual exclusion."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from aioraft.coordination import Grant
 
 @contextlib.asynccontextmanager
 async def beside(*work: Coroutine[Any, Any, Any]) -> AsyncIterator[list[asyncio.Task[Any]]]:
-    """Run `work` until the body ends; what one of them raises ends the body."""
+    """Run `work` as tasks until the body ends. An exception in one of them cancels the body."""
     async with asyncio.TaskGroup() as tasks:
         begun = [tasks.create_task(one) for one in work]
         yield begun
@@ -25,7 +25,7 @@ async def for_ever() -> None:
 
 
 class Place:
-    """Knows, without any clock, who is there: all nodes of a test are in one process."""
+    """A critical section that admits at most `room` holders. It needs no clock, because all nodes share one process."""
 
     def __init__(self, room: int = 1) -> None:
         self.room = room
@@ -36,7 +36,7 @@ class Place:
 
     @contextlib.contextmanager
     def taken(self, grant: Grant) -> Iterator[None]:
-        """Be there, under this grant."""
+        """Occupy the critical section under `grant`. With room for one, also check that tokens grow."""
         self.present += 1
         self.most = max(self.most, self.present)
         assert self.present <= self.room, f"{self.present} at once"

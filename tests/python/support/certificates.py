@@ -15,11 +15,11 @@ import aioraft
 
 DAY = datetime.timedelta(days=1)
 LIFE = 400 * DAY
-"""Of certificates that nobody is warned of."""
+"""The default lifetime of a certificate: long enough that nodes do not warn of its expiry."""
 
 
 class Authority:
-    """A CA, and the files of those whose certificates it signs."""
+    """A CA that writes its own certificate, and those that it signs, to `folder`."""
 
     def __init__(self, folder: pathlib.Path, name: str = "ca") -> None:
         self.folder = folder

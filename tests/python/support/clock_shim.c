@@ -1,11 +1,11 @@
-/* Clocks that gain or lose, in the one process that loads this and calls `drift`.
+/* Makes the clocks run fast or slow in a process that loads this library and calls `drift`.
  *
- * Python and Rust's std ask libc for the time; libc asks the vDSO, the code that the kernel maps into each process, and so
- * does rustix, past libc. A clock_gettime that is preloaded would leave rustix with the true time, so the vDSO's own is
- * made to jump here. Quartz that is wrong has all clocks drift; an NTP client slews all but CLOCK_MONOTONIC_RAW.
+ * Python and Rust's std get the time from libc, which calls the vDSO (code that the kernel maps into each process).
+ * rustix calls the vDSO directly, so a preloaded clock_gettime would not affect it. This library therefore patches the
+ * vDSO's function to jump here. A bad oscillator makes all clocks drift; NTP slews all but CLOCK_MONOTONIC_RAW.
  *
- * The kernel knows nothing of it. Who waits for a while loses nothing by that; who waits until a time, as Python's threads
- * do for the GIL, is wrong by all that was gained since `drift`.
+ * The kernel keeps the true time. Relative timeouts still work. A wait until an absolute time, such as Python's wait
+ * for the GIL, is wrong by the whole drift since the call of `drift`.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -52,7 +52,7 @@ static int read_clock(clockid_t clock, struct timespec *now) {
     return 0;
 }
 
-/* The kernel changes the protection of the whole vDSO or of nothing, and tells nobody how long it is. */
+/* mprotect accepts only the whole vDSO, whose size is unknown. So try growing sizes. */
 static int protect_vdso(int protection) {
     void *vdso = (void *)getauxval(AT_SYSINFO_EHDR);
     size_t page = (size_t)sysconf(_SC_PAGESIZE), size = page;
@@ -64,7 +64,8 @@ static int protect_vdso(int protection) {
     return 0;
 }
 
-/* From now on this process' clocks gain so many seconds a second; CLOCK_MONOTONIC_RAW does not if they are slewed. Returns 0 or an errno. No other thread may run yet. */
+/* Makes this process's monotonic and boot clocks gain `seconds_per_second`. If `slewed`, CLOCK_MONOTONIC_RAW is exempt.
+ * Returns 0 or an errno. Call it before any other thread starts. */
 int drift(double seconds_per_second, int slewed) {
     void *vdso = dlopen("linux-vdso.so.1", RTLD_LAZY | RTLD_NOLOAD);
     unsigned char *original = vdso == NULL ? NULL : dlsym(vdso, CLOCK_GETTIME);

@@ -1,4 +1,4 @@
-"""What the tests of the bridge share: cores over an echo instead of Raft, machines that do as told, and every loop."""
+"""Helpers for tests of the bridge: cores with an echo driver instead of Raft, scripted state machines, event loops."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from aioraft._core import Core
 from aioraft._state_machine import ask_durable, has_snapshot
 
 DEADLINE = 60.0
-"""No wait of a test is longer, in seconds: only what never comes takes so long, also on a busy machine."""
+"""The limit for any wait in a test, in seconds. Even on a busy machine, only a hang takes this long."""
 
 
 class Scripted(aioraft.StateMachine[Any]):
-    """Returns what it is given, or what `script` makes of it; remembers the indexes."""
+    """Returns each entry's data, or the result of `script`, and records the indexes."""
 
     def __init__(self, script: Callable[[aioraft.Entry], Any] | None = None) -> None:
         self.script = script
@@ -33,7 +33,7 @@ class Scripted(aioraft.StateMachine[Any]):
 
 
 class ScriptedBatch(Scripted):
-    """The same for `apply_batch`; `answer` makes the results of a call."""
+    """A `Scripted` with `apply_batch`, whose results `answer` computes."""
 
     def __init__(self, answer: Callable[[Sequence[aioraft.Entry]], Any]) -> None:
         super().__init__()
@@ -47,7 +47,7 @@ class ScriptedBatch(Scripted):
 
 
 class Snapshotting(Scripted):
-    """Its snapshot is what `make` returns; remembers what it was given to restore, chunks as a list."""
+    """Takes its snapshots from `make`, and records the data passed to `restore` (chunks as a list)."""
 
     def __init__(self, make: Callable[[], Any] | None = None) -> None:
         super().__init__()
@@ -69,7 +69,7 @@ def make_core(
     listen: str | int = "127.0.0.1:0",
     data_dir: pathlib.Path | None = None,
 ) -> Core:
-    """A core of the running loop. With several members it never has a majority: what is proposed waits."""
+    """Return a core on the running loop. With several members it never has a majority, so proposals wait."""
     machine = machine or Scripted()
     core = Core(
         loop=asyncio.get_running_loop(),
@@ -132,9 +132,9 @@ LOOPS: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
 
 
 def run_on(kind: str, main: Coroutine[Any, Any, Any]) -> None:
-    """Run `main` on a loop of this kind, to its end; nothing may be left to the loop's exception handler."""
+    """Run `main` on a loop of this kind. Fail if anything reaches the loop's exception handler."""
     reports: list[dict[str, Any]] = []
-    gc.freeze()  # so that a collection looks at what the test made only
+    gc.freeze()  # so that garbage collection scans only the test's own objects
     try:
         with asyncio.Runner(loop_factory=LOOPS[kind]) as runner:
             runner.get_loop().set_exception_handler(lambda _, report: reports.append(report))
@@ -162,7 +162,7 @@ def on_every_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..
 
 
 async def outcome(call: Awaitable[Any]) -> BaseException:
-    """What the call raises, an exception that must come."""
+    """Await `call`, which must raise, and return the exception."""
     try:
         value = await call
     except BaseException as error:
@@ -171,7 +171,7 @@ async def outcome(call: Awaitable[Any]) -> BaseException:
 
 
 def refusal(call: Callable[[], Any]) -> BaseException:
-    """What the call raises at once."""
+    """Call `call`, which must raise, and return the exception."""
     try:
         value = call()
     except BaseException as error:
@@ -180,7 +180,7 @@ def refusal(call: Callable[[], Any]) -> BaseException:
 
 
 def driver_threads() -> list[str]:
-    """The names of this process' threads that belong to a core. Elsewhere than on Linux they are not known."""
+    """Return the names of this process's threads that belong to a core. Outside Linux the list is empty."""
     names = []
     for task in pathlib.Path("/proc/self/task").glob("*"):
         try:
@@ -199,7 +199,7 @@ def wait_without_threads() -> None:
 
 
 def waiting_calls(core: Core) -> dict[str, Callable[[], asyncio.Future[Any]]]:
-    """Every call that returns a future, except for start, close and snapshot, which not every machine has."""
+    """Return the core's calls that return a future, except start, close and snapshot (which some machines lack)."""
     return {
         "propose": lambda: core.propose(b"x", None),
         "propose_many": lambda: core.propose_many([b"x", b"y"], None),

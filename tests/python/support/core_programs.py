@@ -1,4 +1,4 @@
-"""Programs over `aioraft._core.Core` and an echo that end in every way but the tidy one; see `programs.py`."""
+"""Programs that use `aioraft._core.Core` with the echo driver, and end untidily; see `programs.py`."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def ctrl_c(kind: str) -> None:
 
 @PROGRAMS.add
 def ctrl_c_under_load(kind: str) -> None:
-    """Wherever it strikes, the program ends."""
+    """The program ends, wherever the signal interrupts it."""
 
     async def main() -> None:
         core = await started()
@@ -230,7 +230,7 @@ def loop_in_another_thread(kind: str) -> None:
 
 @PROGRAMS.add
 def loop_in_a_daemon_thread(kind: str) -> None:
-    """The interpreter ends under a loop that is at work."""
+    """The interpreter ends while the loop is busy."""
     running = threading.Event()
 
     async def main() -> None:
@@ -300,11 +300,11 @@ def count_for_ever() -> bytes:
 
 
 SNAPSHOTS: list[Callable[[], Any]] = [chunks_for_ever, lambda: chunks_for_ever, lambda: count_for_ever]
-"""On the loop, in a thread that waits for the disk at times, in a thread that never stops."""
+"""Endless snapshots: on the loop, in a thread that waits for the disk at times, and in a thread that never waits."""
 
 
 async def begin_snapshots() -> None:
-    """Have one of each under way."""
+    """Begin one snapshot of each kind in `SNAPSHOTS`."""
     for snapshot in SNAPSHOTS:
         core = await started(Snapshotting(snapshot))
         kept.extend((core, core.snapshot(None)))
@@ -354,7 +354,7 @@ def dropped_with_snapshots_under_way(kind: str) -> None:
 
 @PROGRAMS.add
 def snapshots_in_a_daemon_thread(kind: str) -> None:
-    """The interpreter ends under a loop that takes snapshots."""
+    """The interpreter ends while the loop takes snapshots."""
     running = threading.Event()
 
     async def main() -> None:
@@ -369,11 +369,11 @@ def snapshots_in_a_daemon_thread(kind: str) -> None:
 
 @PROGRAMS.add
 def forked_with_snapshots_under_way(kind: str) -> None:
-    """In a child they harm nobody."""
+    """A forked child can safely drop cores whose snapshots are under way."""
 
     async def main() -> None:
         await begin_snapshots()
-        warnings.simplefilter("ignore", DeprecationWarning)  # of a fork beside threads
+        warnings.simplefilter("ignore", DeprecationWarning)  # about forking while threads run
         pid = os.fork()
         if pid == 0:
             asyncio._set_running_loop(None)
@@ -392,7 +392,7 @@ def forked_with_snapshots_under_way(kind: str) -> None:
 
 @PROGRAMS.add
 def forked(kind: str) -> None:
-    """In a child every use is refused, dropping the core harms nobody, and a core of its own works."""
+    """A forked child cannot use the parent's core, but can safely drop it, and can run its own core."""
 
     def check_refusals(core: Core) -> None:
         uses: list[Callable[[], Any]] = [*waiting_calls(core).values(), core.start, core.status, lambda: core.full]
@@ -417,7 +417,7 @@ def forked(kind: str) -> None:
         core = await started()
         waiting = core.wait_applied(1)
         cores = [core]
-        warnings.simplefilter("ignore", DeprecationWarning)  # of a fork beside threads
+        warnings.simplefilter("ignore", DeprecationWarning)  # about forking while threads run
         pid = os.fork()
         if pid == 0:
             status = 1

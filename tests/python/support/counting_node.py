@@ -1,8 +1,8 @@
-"""One replica in a process of its own: proposes commands that name themselves, and counts how often each was applied.
+"""One replica in its own process. It proposes uniquely named commands, and counts how often each was applied.
 
-It speaks JSON lines with `processes.py`, which starts it. On standard input come questions, `{"ask": 7, "do": ...}`;
-on standard output go their answers, `{"ask": 7, "answer": ...}` or `"error"`, and what happens meanwhile, `{"event": ...}`.
-It ends when its input does.
+`processes.py` starts it and exchanges JSON lines with it. Standard input has requests: `{"ask": 7, "do": ...}`.
+Standard output has replies, `{"ask": 7, "answer": ...}` or `{"ask": 7, "error": ...}`, and events, `{"event": ...}`.
+The program ends when its input is closed.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Counts(aioraft.StateMachine[int]):
         return self.counts[name]
 
     def digest(self) -> str:
-        """Name the state, and the sequence of entries that led to it."""
+        """Return a digest of the state, and of the sequence of entries that led to it."""
         state = json.dumps(sorted(self.counts.items())).encode()
         return f"{hashlib.blake2b(state, digest_size=8).hexdigest()} {self._sequence.digest()}"
 
@@ -63,7 +63,7 @@ class Sequence:
     """Digests entries in their order, with everything that must be the same on all replicas."""
 
     def __init__(self, length: int = 0, chain: bytes = b"") -> None:
-        """Go on behind so many entries, whose digest is `chain`."""
+        """Continue a sequence of `length` entries, whose digest is `chain`."""
         self.length = length
         self.chain = chain
 
@@ -77,7 +77,7 @@ class Sequence:
 
 
 class Program:
-    """Does what it is asked, at a node or as a client."""
+    """Executes the parent's requests on a node or a client."""
 
     padding_bytes: tuple[int, ...] = PADDING_BYTES
 
@@ -86,7 +86,7 @@ class Program:
         self._incarnation = incarnation
         self._random = random.Random(seed)
         self._issued = 0
-        self._fates: dict[str, str] = {}  # of this turn of the loop, not said yet
+        self._fates: dict[str, str] = {}  # outcomes from this turn of the loop, not yet sent to the parent
         self._load: list[asyncio.Task[None]] = []
         self._loading = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -118,7 +118,7 @@ class Program:
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            raise error  # the loop logs it, and whoever reads the log finds it
+            raise error  # the loop logs it, and the parent checks the log for tracebacks
 
     async def _answer(self, ask: int, do: str, **arguments: Any) -> None:
         try:
@@ -126,7 +126,7 @@ class Program:
         except aioraft.RaftError as error:
             answer = {"error": repr(error)}
         except Exception as error:
-            say({"ask": ask, "error": repr(error)})  # so that nobody waits for an answer in vain
+            say({"ask": ask, "error": repr(error)})  # so that the parent does not wait in vain
             raise
         self._say_fates()
         say({"ask": ask, **answer})
@@ -150,7 +150,7 @@ class Program:
         return name, json.dumps({"name": name, "padding": padding}).encode()
 
     async def _propose(self) -> bool:
-        """Propose the next command and note what became of it; False when this node takes no more."""
+        """Propose the next command and record its outcome. Return False if the node has closed or stopped."""
         name, command = self._next_command()
         try:
             count = await self._node.propose(command)
@@ -179,20 +179,20 @@ class Program:
             pass
 
     async def _stop_load(self) -> int:
-        """Wait for what is in flight; return how many commands this process has proposed in all."""
+        """Stop the load and wait for pending proposals. Return how many commands this process has proposed."""
         self._loading = False
         await asyncio.gather(*self._load)
         return self._issued
 
     async def _propose_some(self, count: int) -> list[int]:
-        """Return each one's result."""
+        """Propose `count` commands, and return their results."""
         commands = [self._next_command() for _ in range(count)]
         results = await self._node.propose_many([command for _, command in commands])
         for (name, _), result in zip(commands, results, strict=True):
             self._note(name, ACKNOWLEDGED if result == 1 else f"applied {result} times")
         return results
 
-    # Looking
+    # Reading the status and the log
 
     async def _status_now(self) -> dict[str, Any]:
         return self._status()
@@ -217,7 +217,7 @@ class Program:
     # Misbehaving, and ending
 
     async def _block(self, seconds: float) -> list[dict[str, Any]]:
-        """Hold the event loop; return the status before and after, the latter from the very callback that held it."""
+        """Block the event loop. Return the status before and after, both read within the blocking callback."""
         held: asyncio.Future[list[dict[str, Any]]] = asyncio.get_running_loop().create_future()
 
         def hold() -> None:
@@ -237,7 +237,7 @@ class Program:
 
 
 class Replica(Program):
-    """The same, with a state machine."""
+    """A `Program` on a node, with requests that concern its state machine."""
 
     _node: aioraft.Node[int]
 
@@ -257,7 +257,7 @@ class Replica(Program):
         }
 
     async def _slow(self, seconds_per_entry: float) -> None:
-        """Take so long for each entry from now on."""
+        """Make `apply` sleep this long for each entry from now on."""
         self._machine.seconds_per_entry = seconds_per_entry
 
 
@@ -286,7 +286,7 @@ async def main(
     listen: dict[str, str] | None = None,
     **settings: Any,
 ) -> None:
-    """Run one replica; `listen` says where each node listens, if not where the others reach it."""
+    """Run one replica. `listen` has each node's listening address, if that differs from its address in `members`."""
     questions = await read_questions()
     async with aioraft.Node(
         id=number,
@@ -305,7 +305,7 @@ def configured(*, tls: dict[str, str] | None = None, **settings: Any) -> aioraft
 
 
 def given() -> dict[str, Any]:
-    """Return what the command line says; logs go to standard error from now on."""
+    """Return the settings from the command line, and direct logging to standard error."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
     said: dict[str, Any] = json.loads(sys.argv[1])
     return said | {"members": {int(key): address for key, address in said["members"].items()}}

@@ -1,17 +1,17 @@
-/* A disk that goes wrong when told to: preloaded (LD_PRELOAD) into a node's process.
+/* Injects disk faults. Tests preload this library (LD_PRELOAD) into a node's process.
  *
- * AIORAFT_TEST_DISKS names a directory. What a process does to files below a directory in it, say DISKS/node-2, goes as
- * DISKS/node-2.faults says while that file is there. Each of its lines is a fault:
+ * AIORAFT_TEST_DISKS names a directory, DISKS. Each directory in it, say DISKS/node-2, is one disk. While the file
+ * DISKS/node-2.faults exists, each of its lines is a fault of that disk:
  *
  *     <call> <errno> <after> <name>
  *
  * call   sync (fsync, fdatasync), write, allocate, open (also mkdir), read, slow (a sync that takes `after` ms),
  *        hang (a sync that lasts until the fault is gone), or space (the volume has `after` bytes free)
- * errno  what the call fails with, as a number
- * after  for write: how many bytes are still written before; the last of them by a short write, as on a full disk
- * name   what the path must end in, or * for any
+ * errno  the number of the error with which the call fails
+ * after  for write: how many bytes are written before the failure; the last write is short, as on a full disk
+ * name   the suffix that the path must have, or * for any path
  *
- * Appending the line "hit" to DISKS/node-2.hits says that a fault was met: a test can wait for it.
+ * When a call matches a fault, the library appends the line "hit" to DISKS/node-2.hits. A test can wait for that.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -36,7 +36,7 @@ struct fault {
 
 static atomic_long written;
 
-/* Finds the fault for a call on a path; errors of the shim's own leave the disk well. */
+/* Finds the fault for a call on a path. If the file of faults cannot be read, there is no fault. */
 static int find(const char *call, const char *path, struct fault *fault) {
     const char *disks = getenv("AIORAFT_TEST_DISKS");
     size_t length = disks ? strlen(disks) : 0;
@@ -151,7 +151,7 @@ ssize_t pread64(int file, void *bytes, size_t size, off64_t at) {
 
 ssize_t pread(int file, void *bytes, size_t size, off_t at) { return pread64(file, bytes, size, at); }
 
-/* It returns the error instead of setting errno. */
+/* posix_fallocate returns the error instead of setting errno. */
 int posix_fallocate64(int file, off64_t at, off64_t size) {
     struct fault fault;
     if (find_open("allocate", file, &fault))
@@ -197,7 +197,7 @@ int statvfs(const char *path, struct statvfs *volume) {
 int mkdir(const char *path, mode_t mode) {
     struct fault fault;
     int before = errno;
-    if (access(path, F_OK) != 0 && find("open", path, &fault)) /* one that is there is said to be there */
+    if (access(path, F_OK) != 0 && find("open", path, &fault)) /* keep EEXIST for existing paths */
         return fail(fault.error);
     errno = before;
     int (*real)(const char *, mode_t) = (int (*)(const char *, mode_t))dlsym(RTLD_NEXT, "mkdir");

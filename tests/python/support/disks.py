@@ -1,4 +1,4 @@
-"""Disks that go wrong when a test says so: what stands beside `disk_shim.c`."""
+"""Disks that fail on a test's request: the Python side of `disk_shim.c`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ HERE = pathlib.Path(__file__).parent
 
 
 def can_build_shim() -> bool:
-    """Whether this machine can: it needs Linux and a C compiler."""
+    """Whether this machine can build the shim, which needs Linux and a C compiler."""
     return sys.platform.startswith("linux") and _compiler() is not None
 
 
@@ -21,7 +21,7 @@ def build_shim(folder: pathlib.Path) -> pathlib.Path:
 
 
 def compile_shim(name: str, folder: pathlib.Path) -> pathlib.Path:
-    """Compile a library to preload; its source stands beside this file."""
+    """Compile a library to preload, from `name`.c in this file's directory."""
     compiler = _compiler()
     assert compiler is not None
     library = folder / f"{name}.so"

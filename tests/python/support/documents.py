@@ -1,4 +1,4 @@
-"""What the documents show: their fenced blocks, to be run as they stand."""
+"""Extracts the fenced code blocks of the documents, so that tests can run them unchanged."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def commands(document: str) -> list[str]:
 
 
 def check_programs(programs: dict[str, str], folder: pathlib.Path) -> None:
-    """Have `mypy --strict` look at programs by their files' names; tests among them need no annotations."""
+    """Check `programs` (source by file name) with `mypy --strict`. Functions need no annotations."""
     for name, program in programs.items():
         (folder / name).write_text(program, encoding="utf-8")
     arguments = [

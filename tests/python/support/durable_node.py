@@ -1,8 +1,10 @@
-"""A node whose state machine is that of `examples/durable_sqlite.py`, to be killed: `python durable_node.py FOLDER START PORT`.
+"""A node with the state machine of `examples/durable_sqlite.py`, which tests kill.
 
-It credits accounts "START-0", "START-1" and so on with 1 each, so that a command that is applied twice shows as a balance
-of 2. Each line that it prints is a JSON list: `["holds", position]`, `["applies", index]` for the first entry that it
-applies, `["restores"]`, `["acknowledged", account]`.
+Usage: `python durable_node.py FOLDER START PORT`.
+
+It credits accounts "START-0", "START-1" and so on with 1 each, so that a command that is applied twice shows as a
+balance of 2. Each line that it prints is a JSON list: `["holds", position]`, `["applies", index]` for the first entry
+that it applies, `["restores"]`, `["acknowledged", account]` or `["doubled", account]`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A node in a process that ends in one way or another: `python ending_node.py WAY MEMBERS DATA_DIR`.
 
-It is node 1 of MEMBERS, proposes without pause, and says `{"event": ...}` in JSON lines when it has begun to work and
-when it begins to end.
+It runs node 1 of MEMBERS and proposes continuously. It prints a JSON line `{"event": ...}` when it has begun to work,
+and when it begins to end.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Any
 import aioraft
 
 CLOSE_TIMEOUT_S = 1.0
-kept: list[object] = []  # what lives until the interpreter takes its modules apart
+kept: list[object] = []  # keeps objects alive until the interpreter finalises its modules
 
 
 class Length(aioraft.StateMachine[int]):
@@ -55,7 +55,7 @@ async def read(node: aioraft.Node[int]) -> None:
 
 
 async def work(node: aioraft.Node[int]) -> list[asyncio.Task[None]]:
-    """Keep the node busy; return when it is."""
+    """Start tasks that keep the node busy, and return them."""
     tasks = [asyncio.create_task(propose(node)) for _ in range(8)]
     tasks.append(asyncio.create_task(read(node)))
     if not node.status().peers:
@@ -79,7 +79,7 @@ async def until_signalled(node: aioraft.Node[int]) -> None:
                 *map(asyncio.shield, tasks)
             )  # so that their calls are in flight when the node is closed
     finally:
-        await asyncio.gather(*tasks)  # each says how its call has ended
+        await asyncio.gather(*tasks)  # each proposing task prints its last outcome
 
 
 # Ways to end without closing the node
@@ -141,7 +141,7 @@ def main(way: str, members: dict[int, str], data_dir: str) -> int:
     config = aioraft.Config(
         election_timeout=0.3,
         heartbeat_interval=0.03,
-        # Nobody waits for the close of a node that is dropped: one who did would be late.
+        # An exit must not wait for a node that was never closed. The long timeout would expose such a wait.
         close_timeout=CLOSE_TIMEOUT_S if way == "until_signalled" else 60.0,
     )
     node = aioraft.Node(id=1, members=members, data_dir=data_dir, state_machine=Length(), config=config)
@@ -157,5 +157,5 @@ def main(way: str, members: dict[int, str], data_dir: str) -> int:
 
 
 if __name__ == "__main__":
-    logging.getLogger("aioraft").setLevel(logging.ERROR)  # it warns of a disk that others keep busy
+    logging.getLogger("aioraft").setLevel(logging.ERROR)  # hide warnings about a disk that other tests keep busy
     sys.exit(main(sys.argv[1], {int(key): where for key, where in json.loads(sys.argv[2]).items()}, sys.argv[3]))

@@ -1,7 +1,7 @@
 """A node whose process forks a child, which lives on when the node is killed or closed.
 
-`python forking_node.py ADDRESS DATA_DIR CLIENT_SOCKET HOW END`: HOW is one of `CHILDREN`. The child writes its number to
-standard output. Then END says what the node does: `close` closes it and writes "closed", `wait` waits to be killed.
+`python forking_node.py ADDRESS DATA_DIR CLIENT_SOCKET HOW END`: HOW is a key of `CHILDREN`. The child prints its pid.
+If END is `close`, the parent then closes the node and prints "closed". If it is `wait`, the node keeps running.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from machines import Adder
 
 CHILDREN: dict[str, Callable[[], int]] = {
     "by Python": os.fork,
-    # As a library in C forks: nothing in the child is told of it.
+    # Fork as a C library would: Python's at-fork hooks do not run.
     "beside Python": lambda: ctypes.PyDLL(None).fork(),
 }
 
 
 def fork(how: str) -> None:
-    """Fork a child that says its number, lets go of standard output, and waits to be killed."""
+    """Fork a child that prints its pid, redirects standard output to /dev/null, and waits to be killed."""
     if CHILDREN[how]() == 0:
         say(os.getpid())
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -1,5 +1,5 @@
-/* A host of its own for a process on loopback: preloaded (LD_PRELOAD), what it dials sees it come from the address that
- * AIORAFT_TEST_HOST names, such as 127.1.0.7. */
+/* Gives a process its own source address on loopback. With this library preloaded (LD_PRELOAD), outgoing IPv4
+ * connections come from the address in AIORAFT_TEST_HOST, such as 127.1.0.7. */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <dlfcn.h>
@@ -14,7 +14,7 @@ int connect(int file, const struct sockaddr *address, socklen_t length) {
     const char *host = getenv("AIORAFT_TEST_HOST");
     struct sockaddr_in from = {.sin_family = AF_INET};
     if (host != NULL && address->sa_family == AF_INET && inet_pton(AF_INET, host, &from.sin_addr) == 1) {
-        /* Its port is chosen by `connect`, which knows where to: many connections may share one. */
+        /* Let `connect` choose the source port, so that connections to different destinations can share one. */
         int late = 1;
         if (setsockopt(file, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, &late, sizeof late) != 0 ||
             bind(file, (struct sockaddr *)&from, sizeof from) != 0)

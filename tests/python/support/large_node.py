@@ -1,6 +1,6 @@
-"""One replica with a large state, which is made when it is shown and checked when it is restored, and never held.
+"""One replica with large snapshots. It generates and checks their data chunk by chunk, and never holds all of it.
 
-It speaks the language of `counting_node.py`.
+It uses the protocol of `counting_node.py`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ PAUSE_S = 0.005
 
 
 class Large(Counts):
-    """Counts, and chunks that can be told apart; knows how long it has worked on the loop."""
+    """A `Counts` whose snapshots also have numbered chunks. It measures the time that it spends making them."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -52,7 +52,7 @@ class Large(Counts):
 
 
 class LargeReplica(Replica):
-    """Proposes at a steady pace, and measures itself."""
+    """Proposes at a steady pace, and measures its latencies, stalls and memory."""
 
     padding_bytes = (100,)
 
@@ -70,7 +70,7 @@ class LargeReplica(Replica):
         }
 
     async def _propose(self) -> bool:
-        # The pace of the load, whatever an answer takes.
+        # Limit the rate of the load. The pause does not count as latency.
         await asyncio.sleep(PAUSE_S)
         begun = time.perf_counter()
         goes_on = await super()._propose()
@@ -78,23 +78,23 @@ class LargeReplica(Replica):
         return goes_on
 
     async def _latencies(self) -> list[float]:
-        """Return how long proposals have taken since the last time, in seconds."""
+        """Return the latencies of proposals since the last call, in seconds."""
         latencies_s, self._latencies_s = self._latencies_s, []
         return latencies_s
 
     async def _take(self, watch: bool) -> dict[str, Any]:
-        """Take a snapshot; return how long the loop was held up beyond the state machine's own work, if it is watched."""
+        """Take a snapshot. If `watch` is true, measure the loop's longest stall, without the state machine's time."""
         begun = time.perf_counter()
         snapshot = asyncio.ensure_future(self._node.snapshot())
         stall_s = await longest_stall_s(self._large, snapshot) if watch else 0.0
         return {"index": await snapshot, "stall_s": stall_s, "took_s": time.perf_counter() - begun}
 
     async def _measure_memory(self) -> None:
-        """Begin anew."""
+        """Reset the peak and the baseline of resident memory."""
         self._resident = forget_peak()
 
     async def _grown(self) -> int:
-        """Return the bytes by which memory has grown at most."""
+        """Return the peak growth of resident memory since the last reset, in bytes."""
         return resident_bytes("VmHWM") - self._resident
 
     async def _restored(self) -> int:

@@ -1,4 +1,4 @@
-"""`STEADY`: whoever leads goes on leading, however busy the machine is."""
+"""`STEADY`: a configuration with which the leader stays in office, even on a busy machine."""
 
 from __future__ import annotations
 
@@ -8,9 +8,8 @@ from typing import Final
 from aioraft.testing import TEST_CONFIG
 
 STEADY: Final = dataclasses.replace(TEST_CONFIG, election_timeout=20.0)
-"""For tests in which one node leads from beginning to end: with the quick elections of `TEST_CONFIG` a machine that keeps a
-node from running for a moment has another one elected.
+"""For tests that need one leader throughout. With `TEST_CONFIG`, a short stall of the leader causes an election.
 
-The first leader of a new cluster is elected at once all the same, and so is the next one where a leader closes or crashes.
-One that is only cut off is missed after 20 seconds, and so is the leader of a cluster that starts again as a whole.
+A new cluster still elects its first leader at once, and a leader that closes or crashes is replaced at once. An
+election takes 20 seconds or more if the leader is only cut off, or if the whole cluster restarts.
 """

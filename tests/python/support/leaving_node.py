@@ -1,4 +1,7 @@
-"""A replica behind a web server, which a signal tells to end: python leaving_node.py SERVER LOOP ID MEMBERS DATA_DIR [quick]."""
+"""A replica in a web server, which tests end with a signal.
+
+Usage: `python leaving_node.py SERVER LOOP ID MEMBERS DATA_DIR [quick]`.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,7 @@ def run_uvicorn(node: aioraft.Node[int], loop: asyncio.AbstractEventLoop) -> Non
 
 
 def bound() -> socket.socket:
-    """A port of the system's choice, which is said on standard output."""
+    """Return a socket that listens on a free port, and print the port."""
     listening = socket.create_server(("127.0.0.1", 0))
     sys.stdout.write(f"{listening.getsockname()[1]}\n")
     sys.stdout.flush()
@@ -49,7 +52,7 @@ def bound() -> socket.socket:
 
 
 if __name__ == "__main__":
-    logging.getLogger("aioraft").setLevel(logging.ERROR)  # it warns of a disk that others keep busy
+    logging.getLogger("aioraft").setLevel(logging.ERROR)  # hide warnings about a disk that other tests keep busy
     server, kind, number, members, data_dir, *elections = sys.argv[1:]
     node = aioraft.Node(
         id=int(number),

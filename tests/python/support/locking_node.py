@@ -1,4 +1,4 @@
-"""A replica that works under a lock, or at ticks, and writes down when it did: its notes outlive it."""
+"""A replica that holds a lock or runs timers, and records this in a file, which survives a kill."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from counting_node import Counts, Replica, run
 
 
 class Locking(Replica):
-    """Does the one or the other while it is told to."""
+    """Competes for a lock ("contend") or runs timers ("tick") until it gets the request "rest"."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -66,7 +66,7 @@ class Locking(Replica):
 
 
 def boottime() -> float:
-    """All processes of a machine share this clock."""
+    """Return the time on `CLOCK_BOOTTIME`, which all processes of a machine share."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 

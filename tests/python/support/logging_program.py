@@ -1,4 +1,4 @@
-"""The rest of the programs in docs/logging.md, which show only how they configure logging: one node, and its end."""
+"""Completes the programs in docs/logging.md, which only configure logging: runs one node, and closes it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ async def main() -> None:
         await node.propose(b"1")
         late = asyncio.ensure_future(node.propose(b"fail"))
         await asyncio.sleep(0)
-        late.cancel()  # so that nobody receives what apply raises
+        late.cancel()  # no caller receives the exception of `apply`, so the node logs it
         await node.propose(b"1")
 
 

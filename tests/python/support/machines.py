@@ -38,7 +38,7 @@ def lag(node: aioraft.Node[int], pause_s: float) -> None:
 
 
 class Kept(Adder):
-    """The same, with snapshots."""
+    """An `Adder` with snapshots."""
 
     def snapshot(self) -> bytes:
         return str(self.total).encode()
@@ -48,7 +48,7 @@ class Kept(Adder):
 
 
 class Stopping(Kept):
-    """The same, but `b"0"` stops this copy, as if its disk were full."""
+    """Like `Kept`, but `b"0"` stops this copy, as if its disk were full."""
 
     def apply(self, entry: aioraft.Entry) -> int:
         if entry.data == b"0":
@@ -57,7 +57,7 @@ class Stopping(Kept):
 
 
 class Counting(Adder):
-    """Counts what it applies, and keeps its snapshot in the form `form`."""
+    """An `Adder` that counts applied entries and records restores. `form` wraps the bytes of its snapshot."""
 
     form: Callable[[bytes], Any] = staticmethod(lambda state: state)
 
@@ -79,7 +79,7 @@ class Counting(Adder):
 
 
 class BatchAdder(Adder):
-    """The same, many entries a call."""
+    """An `Adder` with `apply_batch`."""
 
     def apply_batch(self, entries: Sequence[aioraft.Entry]) -> list[int | Exception]:
         results: list[int | Exception] = []

@@ -8,7 +8,7 @@ from counting_node import Counts, Replica, run
 
 
 class Managing(Replica):
-    """Has the members changed when it is asked to."""
+    """Changes the cluster's members on request."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -24,7 +24,7 @@ class Managing(Replica):
         return list((await self._node.replace(old, new, address)).ids)
 
     async def _members(self) -> dict[str, bool]:
-        """Who votes, as of now."""
+        """Return whether each member votes, after a read barrier."""
         await self._node.read_barrier()
         return {str(number): member.votes for number, member in self._node.members().items()}
 

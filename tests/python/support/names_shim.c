@@ -1,6 +1,6 @@
-/* Names that are resolved anew each time: preloaded (LD_PRELOAD) into a process, this is its whole DNS.
+/* Replaces DNS in a process that preloads this library (LD_PRELOAD). Each lookup reads the names again.
  *
- * The file that AIORAFT_TEST_NAMES names holds lines "name address". A name that is not there does not exist. */
+ * AIORAFT_TEST_NAMES is the path of a file with lines "name address". Other names do not resolve. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <netdb.h>

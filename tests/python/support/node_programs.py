@@ -1,4 +1,4 @@
-"""Programs over real nodes: every await of a node ends, however it is ended, and so does the process; see `programs.py`."""
+"""Programs that interrupt or abandon real nodes. Every await must end, and so must the process; see `programs.py`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Call: TypeAlias = Callable[[], Coroutine[Any, Any, Any]]
 
 
 def make_node(members: int = 1, *, config: aioraft.Config = CONFIG) -> aioraft.Node[int]:
-    """A node in memory. With several members it never meets the others, so that no call ends by itself."""
+    """Return a node in memory. With several members it never reaches the others, so its calls wait indefinitely."""
     addresses = {number: f"127.0.0.1:{number}" for number in range(1, members + 1)}
     return aioraft.Node(
         id=1, members=addresses, data_dir=None, listen="127.0.0.1:0", state_machine=Adder(), config=config
@@ -42,7 +42,7 @@ async def read(make: Callable[[], AsyncIterator[Any]]) -> None:
 
 
 def awaits(node: aioraft.Node[int]) -> dict[str, Call]:
-    """Every await of a node that has no majority, except for the first and the last."""
+    """Return the calls that wait on a node without a majority, except `start` and `aclose`."""
     return {
         "ready": node.ready,
         "propose": lambda: node.propose(b"1", timeout=None),
@@ -68,7 +68,7 @@ async def hold(node: aioraft.Node[int]) -> None:
 
 
 async def propose_without_room(node: aioraft.Node[int]) -> None:
-    """Fill the node up with proposals that nobody waits for, then wait for room."""
+    """Fill the node with abandoned proposals, then make a proposal that must wait for room."""
     filling = asyncio.create_task(node.propose_many([b"1"] * CONFIG.max_pending_proposals, timeout=None))
     filling.add_done_callback(lambda filled: filled.cancelled() or filled.exception())
     await asyncio.sleep(0)
@@ -82,7 +82,7 @@ async def propose_for_ever(node: aioraft.Node[int]) -> None:
 
 
 async def work(node: aioraft.Node[int]) -> list[asyncio.Task[None]]:
-    """Keep a node busy; return when it is."""
+    """Start tasks that keep a node busy, and return them once a proposal has been applied."""
     tasks = [asyncio.create_task(propose_for_ever(node)) for _ in range(10)]
     tasks += [asyncio.create_task(read(node.commits)), asyncio.create_task(read(node.leadership))]
     tasks += [asyncio.create_task(read(lambda: node.every(0.001, name="beat")))]
@@ -116,9 +116,9 @@ async def by_wait_for(call: Call) -> BaseException:
 async def interrupt_everything(
     interrupt: Callable[[Call], Awaitable[BaseException]], raised: type[BaseException]
 ) -> None:
-    """Every await raises `raised` and nothing else, and leaves the node as it was."""
+    """Interrupt each call. It must raise exactly `raised`, and leave the node usable."""
     for name in awaits(make_node()):
-        async with make_node(3) as node:  # each has one of its own: the first would take the others' room
+        async with make_node(3) as node:  # a new node each time: earlier proposals would take up the room
             error = await interrupt(awaits(node)[name])
             assert type(error) is raised, f"{name}: {error!r}"
             assert node.status().role == "forming"
@@ -143,7 +143,7 @@ async def interrupt_everything(
 
 async def start_and_wait(node: aioraft.Node[int]) -> None:
     await node.start()
-    await asyncio.Event().wait()  # it may be quicker than the interruption
+    await asyncio.Event().wait()  # `start` may finish before the interruption
 
 
 async def close_and_wait(node: aioraft.Node[int]) -> None:
@@ -171,7 +171,7 @@ def waited_for(kind: str) -> None:
 
 @PROGRAMS.add
 def interrupted_under_load(kind: str) -> None:
-    """Calls that are being answered are interrupted all the same; what was proposed is applied once."""
+    """Interrupt proposals that are about to complete. Each must still be applied exactly once."""
 
     async def main() -> None:
         async with make_node() as node:
@@ -308,7 +308,7 @@ def loop_closed_first(kind: str) -> None:
 
 @PROGRAMS.add
 def ctrl_c(kind: str) -> None:
-    """Wherever it strikes, the node is closed and the program ends."""
+    """The node closes and the program ends, wherever the signal interrupts it."""
 
     async def main() -> None:
         async with make_node() as node:
@@ -319,7 +319,7 @@ def ctrl_c(kind: str) -> None:
 
     nodes: list[aioraft.Node[int]] = []
     assert isinstance(refusal(lambda: run(kind, main())), KeyboardInterrupt)
-    assert nodes[0].status().role in ("closed", "stopped")  # stopped, if it struck in `apply`
+    assert nodes[0].status().role in ("closed", "stopped")  # "stopped" if the signal interrupted `apply`
     say_done()
 
 
@@ -347,7 +347,7 @@ def failed_task_group(kind: str) -> None:
 
 
 def use_in_a_child(node: aioraft.Node[int]) -> None:
-    """Every use of the parent's node is refused, and a node of one's own works."""
+    """Check that a forked child cannot use the parent's node, but can run its own."""
 
     async def child() -> None:
         for name, call in {**awaits(node), "aclose": node.aclose}.items():
@@ -368,7 +368,7 @@ def forked_by_multiprocessing(kind: str) -> None:
     async def main() -> None:
         async with make_node() as node:
             assert await node.propose(b"1") == 1
-            warnings.simplefilter("ignore", DeprecationWarning)  # of a fork beside threads
+            warnings.simplefilter("ignore", DeprecationWarning)  # about forking while threads run
             child = multiprocessing.get_context("fork").Process(target=use_outside_a_loop, args=(node,))
             child.start()
             joined = asyncio.create_task(asyncio.to_thread(child.join, DEADLINE))
@@ -383,11 +383,11 @@ def forked_by_multiprocessing(kind: str) -> None:
 
 
 def use_outside_a_loop(node: aioraft.Node[int]) -> None:
-    asyncio._set_running_loop(None)  # the fork has copied that there is one
+    asyncio._set_running_loop(None)  # the child has inherited the parent's running loop
     use_in_a_child(node)
     sys.stderr.flush()
 
 
 if __name__ == "__main__":
-    logging.getLogger("aioraft").setLevel(logging.ERROR)  # it warns of a log in memory, and that the others are missing
+    logging.getLogger("aioraft").setLevel(logging.ERROR)  # hide warnings about the memory log and missing peers
     PROGRAMS.run()

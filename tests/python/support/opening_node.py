@@ -1,4 +1,4 @@
-"""Start a node in a process of its own, once, and say what came of it: one line of JSON."""
+"""Start a node in its own process, propose once, and print the result or the error as one line of JSON."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from machines import Adder
 
 
 async def main(data_dir: str) -> None:
-    """Start a node that is alone, and propose once."""
+    """Start a single-node cluster, and propose once."""
     node = aioraft.Node(
         id=1, members={1: "127.0.0.1:7401"}, data_dir=data_dir, state_machine=Adder(), listen="127.0.0.1:0"
     )

@@ -1,4 +1,4 @@
-"""Three replicas, each a real process (`counting_node.py`), and what a test does to them."""
+"""Runs three replicas as real processes (`counting_node.py`), and lets a test control and check them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ P = TypeVar("P", bound="Processes")
 
 HERE = pathlib.Path(__file__).parent
 DEADLINE_S = 60.0
-"""Only what never comes takes so long, also on a machine that has many other things to do."""
+"""The limit for any wait, in seconds. Even on a busy machine, only a hang takes this long."""
 SEED_VARIABLE = "AIORAFT_TEST_SEED"
 QUICK_ELECTIONS = {"election_timeout": 0.3, "heartbeat_interval": 0.03}
 PATIENT = {"propose_timeout": 20.0, "read_timeout": DEADLINE_S / 2}
@@ -34,11 +34,11 @@ FAULT = re.compile(r"Traceback|panicked|Fatal Python error|never retrieved|Excep
 CROWDED = re.compile(
     r"an fsync of the log |connection to node \d+ lost: it is silent|stepped down to follower since quorum is not active"
 )
-"""What nodes warn of where other tests keep the disk and the processors from them."""
+"""Matches the warnings that nodes log when other tests keep the disk and the processors busy."""
 
 
 def make_random() -> random.Random:
-    """Return a source of randomness whose seed is printed, and can be given to have the same again."""
+    """Return a random generator, and print its seed. Set `AIORAFT_TEST_SEED` to use that seed again."""
     seed = os.environ.get(SEED_VARIABLE) or str(random.SystemRandom().randrange(10**9))
     sys.stdout.write(f"{SEED_VARIABLE}={seed}\n")
     return random.Random(seed)
@@ -48,8 +48,8 @@ def make_random() -> random.Random:
 def reserved_addresses(count: int) -> Iterator[dict[int, str]]:
     """Addresses with ports chosen by the system, which stay reserved while no node listens there.
 
-    A socket that is bound and never listens does not stand in the way of one that does (SO_REUSEADDR), and the
-    system gives its port to nobody who does not ask for it by number.
+    Each port is held by a socket that is bound but never listens. With SO_REUSEADDR, a node can still listen there. The
+    system does not assign the port to a socket that asks for any free port.
     """
     with contextlib.ExitStack() as stack:
         members: dict[int, str] = {}
@@ -63,10 +63,10 @@ def reserved_addresses(count: int) -> Iterator[dict[int, str]]:
 
 @contextlib.contextmanager
 def reserved_ports(count: int) -> Iterator[int]:
-    """Reserve so many ports in a row, for programs that count theirs from one on; yields the first.
+    """Reserve `count` consecutive ports, for programs that derive their ports from a base. Yield the first.
 
-    They lie below those that the system gives out. Whoever else reserves some gets others: each is bound before it lets
-    a program that listens be beside it (SO_REUSEADDR).
+    The ports lie below the system's ephemeral range. Each socket sets SO_REUSEADDR only after `bind`. So a concurrent
+    reservation of the same port fails, but a program can still listen there.
     """
     with contextlib.ExitStack() as stack:
         while True:
@@ -82,7 +82,7 @@ def reserved_ports(count: int) -> Iterator[int]:
 
 
 class Process:
-    """One replica; each start of it is an incarnation, whose commands have names of their own."""
+    """One replica's process. Each start is a new incarnation, whose name prefixes the names of its commands."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class Process:
         settings: dict[str, Any],
         program: pathlib.Path | None = None,
     ) -> None:
-        """Without a `program` of its own it runs that of the cluster."""
+        """`program` defaults to `cluster.program`."""
         self.number = number
         self.incarnation = ""
         self.starts = 0
@@ -136,7 +136,7 @@ class Process:
 
     @property
     def resident_bytes(self) -> int:
-        """The memory that it holds."""
+        """The process's resident memory."""
         return int(pathlib.Path(f"/proc/{self.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
     async def start(self) -> None:
@@ -162,11 +162,11 @@ class Process:
         self._listening = asyncio.create_task(self._listen(self._process.stdout))
 
     async def ask(self, do: str, **arguments: Any) -> Any:
-        """Have it do something, and return its answer."""
+        """Send a request to the process, and return its answer."""
         return await self._in_time(self.asking(do, **arguments), f"was asked: {do}")
 
     def asking(self, do: str, **arguments: Any) -> asyncio.Future[Any]:
-        """Have it do something; its answer is for later."""
+        """Send a request to the process, and return a future of its answer."""
         assert self._process is not None
         assert self._process.stdin is not None
         assert self._listening is not None
@@ -186,24 +186,24 @@ class Process:
             self._process.send_signal(number)
 
     async def kill(self) -> None:
-        """SIGKILL it, and take in the last that it said."""
+        """Send SIGKILL, and read the process's remaining output."""
         self.send_kill()
         await self.killed()
 
     async def killed(self) -> None:
-        """Wait until `send_kill` has done its work."""
+        """Wait until the process has ended after `send_kill`."""
         status = await self.ended()
         assert status == -signal.SIGKILL, f"it ended by itself, with {status}; {self._tail()}"
 
     async def close(self) -> int:
-        """Have it close its node and end; return how many commands this incarnation has proposed."""
+        """Make the process close its node and exit. Return how many commands this incarnation has proposed."""
         self._may_end = True
         proposed: int = await self.ask("close")
         await self.end()
         return proposed
 
     async def end(self) -> None:
-        """Let it end by itself, in good order."""
+        """Close the process's standard input, and check that it exits with status 0."""
         assert self._process is not None
         assert self._process.stdin is not None
         self._may_end = True
@@ -212,7 +212,7 @@ class Process:
         assert status == 0, f"it ended with {status}; {self._tail()}"
 
     async def ended(self) -> int:
-        """Wait until it has ended and all that it said is taken in; return its exit status."""
+        """Wait until the process has ended and its output is read. Return its exit status."""
         assert self._process is not None
         assert self._listening is not None
         await self._in_time(self._listening, "was to end")
@@ -221,7 +221,7 @@ class Process:
         return status
 
     def check(self) -> None:
-        """Raise if it ended by itself."""
+        """Raise if the process has ended unexpectedly."""
         if self._listening is not None and self._listening.done() and not self._may_end:
             self._listening.result()
             raise AssertionError(f"node {self.number} ended by itself; {self._tail()}")
@@ -270,7 +270,7 @@ class Process:
             for answer in self._answers.values():
                 if not answer.done():
                     answer.set_exception(AssertionError(f"node {self.number} ended; {self._tail()}"))
-                    answer.exception()  # someone may have asked without waiting for the answer
+                    answer.exception()  # mark it as retrieved: the test may not await this answer
             self._answers.clear()
 
 
@@ -280,12 +280,12 @@ class Processes:
     program = HERE / "counting_node.py"
     deadline_s = DEADLINE_S
     succeeded: tuple[str, ...] = (ACKNOWLEDGED,)
-    """Ends that a command has whose process lives."""
+    """The outcomes that are allowed for the commands of a process that is still running."""
 
     def __init__(self, folder: pathlib.Path, members: dict[int, str], seed: int, settings: dict[str, Any]) -> None:
         self.seed = seed
-        self.fates: dict[str, str] = {}  # by the command's name; those of a killed process may be missing
-        self.progress: collections.Counter[int] = collections.Counter()  # fates by node
+        self.fates: dict[str, str] = {}  # outcomes by command name; those of a killed process may be missing
+        self.progress: collections.Counter[int] = collections.Counter()  # the number of outcomes of each node
         self.news = asyncio.Event()
         self.all = [Process(self, number, members, folder, settings) for number in members]
 
@@ -294,23 +294,23 @@ class Processes:
         return [process for process in self.all if process.is_running]
 
     def note(self, number: int, fates: dict[str, str]) -> None:
-        """Node `number` says what became of some of its commands."""
+        """Record the outcomes that node `number` has reported."""
         self.fates |= fates
         self.progress[number] += len(fates)
 
     async def start(self) -> None:
-        """Start those that are down, and wait until they have caught up."""
+        """Start the processes that are not running, and wait until they have caught up."""
         down = [process for process in self.all if not process.is_running]
         for process in down:
             await process.start()
         await self.ask(down, "ready")
 
     async def ask(self, processes: Iterable[Process], do: str, **arguments: Any) -> list[Any]:
-        """Ask several at once."""
+        """Send the same request to several processes concurrently, and return their answers."""
         return await asyncio.gather(*(process.ask(do, **arguments) for process in processes))
 
     async def until(self, condition: Callable[[], bool], what: str) -> None:
-        """Wait for something that the processes say."""
+        """Wait until `condition` holds. It is checked after each line of output from a process."""
 
         async def wait() -> None:
             while not condition():
@@ -329,7 +329,7 @@ class Processes:
         )
 
     async def leader(self, *, after_term: int = 0) -> Process:
-        """Wait until all that run and have not stopped name the same leader, one of them, in a term after `after_term`."""
+        """Wait until all running nodes agree that one of them leads, in a term after `after_term`. Return it."""
         await self.until(lambda: self._leader(after_term) is not None, f"a leader after term {after_term}")
         leader = self._leader(after_term)
         assert leader is not None
@@ -356,7 +356,10 @@ class Processes:
             assert not failed, f"node {process.number} lived and yet not all of its commands succeeded: {failed}"
 
     async def assert_counted_once(self) -> None:
-        """All run, replicas are equal, and each command counts as often as its proposer was told."""
+        """Check that the replicas are equal, and that each command was applied at most once, as its outcome implies.
+
+        All processes must be running.
+        """
         reports = await self.ask(self.all, "report")
         digests = [report["digest"] for report in reports]
         assert len(set(digests)) == 1, f"the replicas differ: {digests}"
@@ -371,7 +374,7 @@ class Processes:
                 assert name not in counts, f"{name} was said to be committed never, and is applied"
             else:
                 assert fate == UNKNOWN, f"what became of {name}: {fate}"
-        # What was not answered was proposed by a process that was killed.
+        # Only a process that has ended can have applied commands without a reported outcome.
         living = tuple(f"{process.incarnation}." for process in self.all)
         unanswered = [name for name in counts if name not in self.fates and name.startswith(living)]
         assert not unanswered, f"applied, while the process that awaits them was told nothing: {unanswered}"
@@ -379,7 +382,7 @@ class Processes:
 
 @contextlib.asynccontextmanager
 async def three_of_kind(kind: type[P], folder: pathlib.Path, seed: int, **settings: Any) -> AsyncIterator[P]:
-    """Start three replicas, and end them; those that a test leaves running must end in good order.
+    """Run three replicas during the body. Those that still run at its end must exit cleanly.
 
     The setting `members` replaces their addresses.
     """
@@ -401,7 +404,7 @@ async def three_of_kind(kind: type[P], folder: pathlib.Path, seed: int, **settin
 def three_processes(
     folder: pathlib.Path, seed: int, **settings: Any
 ) -> contextlib.AbstractAsyncContextManager[Processes]:
-    """The same with the plain kind."""
+    """Call `three_of_kind` with `Processes`."""
     return three_of_kind(Processes, folder, seed, **settings)
 
 

@@ -1,8 +1,8 @@
-"""Programs that end in every way but the tidy one, and what it takes to run them many times.
+"""Runs programs that end untidily, each many times.
 
-A module of such programs is started as `python MODULE LOOP`, and reads from standard input which ones to run, and how often.
-Each run is a process of its own, forked before there is any node or thread, which saves the imports. It says "done" when it
-has come as far as it should; how its interpreter ends behind that is what is tested.
+A module of such programs is started as `python MODULE LOOP`. It reads from standard input which programs to run, and
+how often. Each run is a process forked before any node or thread exists, which saves the time for imports. A run prints
+"done" when it reaches its intended end. The test checks how the interpreter exits after that.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ RUNS_VARIABLE = "AIORAFT_EXIT_RUNS"
 OVER = "over\n"
 """Written when all runs of a program have ended."""
 A_MOMENT_S = 2.0
-"""For the end of the interpreter, where it is measured."""
+"""The time limit for the interpreter's exit. Only `make exits` checks it."""
 
 kept: list[object] = []
 """Alive until the interpreter ends."""
@@ -39,9 +39,9 @@ class Programs(dict[str, Callable[[str], None]]):
         return main
 
     def run(self) -> None:
-        """Run what standard input names, on the kind of loop that the command line names."""
+        """Run the programs named on standard input, on the kind of loop named on the command line."""
         (kind,) = sys.argv[1:]
-        LOOPS[kind]().close()  # imports it
+        LOOPS[kind]().close()  # imports the loop's module before the forks
         for line in sys.stdin:
             name, times = line.split()
             if _runs_alone(int(times)):
@@ -66,7 +66,7 @@ def _say(what: str) -> None:
 
 
 def _runs_alone(times: int) -> bool:
-    """True in each of the processes that this one has made and waited for, one after the other."""
+    """Fork `times` children, one after the other. Return True in each child, and False in the parent at the end."""
     for _ in range(times):
         pid = os.fork()
         if pid == 0:
@@ -79,9 +79,9 @@ def _runs_alone(times: int) -> bool:
 
 
 def assert_it_ends(module: str | None, name: str, *, runs: int, within_s: float) -> None:
-    """Run a program `runs` times on each kind of loop: it comes as far as it should, says nothing else, and ends.
+    """Run a program `runs` times on each kind of loop. It must print "done" and nothing else, and exit.
 
-    How long that may take is for `make exits`, which has the machine for itself.
+    Only `make exits` checks `within_s`, because no other tests load the machine then.
     """
     assert module is not None
     is_measured = RUNS_VARIABLE in os.environ
@@ -101,7 +101,7 @@ def assert_it_ends(module: str | None, name: str, *, runs: int, within_s: float)
 
 
 _parents: dict[tuple[str, str], _Parent] = {}
-"""By module and kind of loop. Each ends when the tests do, since its standard input does."""
+"""The parent processes, by module and kind of loop. Each exits when the test run ends and so closes its input."""
 
 
 class _Parent:

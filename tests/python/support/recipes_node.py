@@ -1,4 +1,4 @@
-"""A replica that runs the functions of docs/recipes.md, each of which has a report written once, to be killed at it."""
+"""A replica that runs the recipes of docs/recipes.md for writing a report once. Tests kill it while it writes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ REPORT = "December"
 
 
 class Quick:
-    """A node whose timers tick more often than the page's."""
+    """Wraps a node, so that its timers tick more often than those in the document."""
 
     def __init__(self, node: aioraft.Calls[int], missed: Missed) -> None:
         self._node = node
@@ -28,19 +28,23 @@ class Quick:
 
 
 class Writer(Program):
-    """Has a report written in the way that it is told."""
+    """Writes a report with the requested recipe."""
 
     def __init__(self, node: aioraft.Node[int], machine: Objects, incarnation: str, seed: str) -> None:
         super().__init__(node, incarnation, seed)
         self._skills |= {"write": self._write, "lock": self._lock}
 
     async def _lock(self) -> None:
-        """Use any lock: what the former process of this node held is free then."""
+        """Take any lock. This frees the locks that the previous process of this node held."""
         async with self._node.lock("another"):
             pass
 
     async def _write(self, way: str, *, stays: bool) -> str | None:
-        """Return what is written as soon as something is, or None if nothing was. One that `stays` never ends its work."""
+        """Run a recipe.
+
+        Return the report once writing begins, or None if the recipe ends without writing. If `stays` is true, the
+        writing never finishes.
+        """
         written: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
         async def write(report: str) -> None:

@@ -11,7 +11,7 @@ from aioraft.objects import Objects, Replicated
 
 
 class Replicas:
-    """Two replicas that apply the same entries, and must come to the same."""
+    """Two replicas that apply the same entries, and must get the same results."""
 
     def __init__(self, make: Callable[[], Objects]) -> None:
         self.make = make
@@ -20,7 +20,7 @@ class Replicas:
         self.time = 0.0
 
     def apply(self, data: bytes, *, after: float = 0.0, kind: int = OBJECT) -> Any:
-        """Return or raise what it came to, so many seconds after the last entry."""
+        """Apply an entry `after` seconds after the previous one. Return its result, or raise its exception."""
         self.index += 1
         self.time += after
         ends = [_end(one, aioraft.Entry(self.index, 1, data, self.time, kind=kind)) for one in self.machines]
@@ -30,18 +30,18 @@ class Replicas:
         return ends[0]
 
     def pass_time(self, seconds: float) -> None:
-        """Append what a leader appends when an alarm is due."""
+        """Apply a time entry, which a leader appends when an alarm is due."""
         self.apply(b"", after=seconds, kind=TIME)
 
     def restart(self) -> None:
-        """Have one of them begin again with the other one's snapshot, and compare what they then hold."""
+        """Replace the second replica with one restored from the first one's snapshot, and compare their states."""
         chunks = snapshot(self.machines[0])
         self.machines[1] = self.make()
         self.machines[1].restore(iter(chunks))
         assert snapshot(self.machines[1]) == chunks
 
     def target(self, name: str) -> Any:
-        """Return the object of that name that was restored last."""
+        """Return the object `name` of the second replica, which `restart` restores."""
         return self.machines[1].targets[name]
 
 

@@ -1,4 +1,4 @@
-"""What the tests of `Node.groups` share: a replicated object for their state, and the same groups on all nodes."""
+"""Helpers for tests of `Node.groups`: a replicated object as a group's state, and functions that act on all nodes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ S = TypeVar("S")
 
 
 class Room(aioraft.Replicated):
-    """What was said in it."""
+    """A chat room: a list of lines."""
 
     lines: list[str]
 

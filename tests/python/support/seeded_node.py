@@ -1,4 +1,4 @@
-"""A node that finds its place by its name, as a process: it says when it has one, proposes, and stays until it is killed."""
+"""A node process that starts with `name` and `seeds`. It prints its id, proposes once, and runs until it is killed."""
 
 from __future__ import annotations
 

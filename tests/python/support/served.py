@@ -1,4 +1,4 @@
-"""Processes of `aioraft serve`, with the example on other ports, and how a test calls them over HTTP."""
+"""Runs `aioraft serve` processes with the example configuration on free ports, and calls them over HTTP."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ QUICK = "[config]\nelection_timeout = 0.3\nheartbeat_interval = 0.03\npropose_ti
 
 @contextlib.contextmanager
 def hears_hang_ups() -> Iterator[None]:
-    """Whoever is started meanwhile hears SIGHUP, also where the tests run under nohup and ignore it."""
+    """Let processes that start during the body receive SIGHUP, even if the tests ignore it under nohup."""
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)
     try:
         yield
@@ -30,7 +30,7 @@ def hears_hang_ups() -> Iterator[None]:
 
 
 class Served:
-    """One of them."""
+    """One `aioraft serve` process."""
 
     def __init__(self, number: int, file: pathlib.Path, address: str, url: str) -> None:
         self.number = number
@@ -41,14 +41,14 @@ class Served:
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self, *which: str) -> None:
-        """Start it; `which` says which node it is, if not its number."""
+        """Start the process. `which` has the options that identify the node, by default `--id NUMBER`."""
         which = which or ("--id", str(self.number))
         command = [sys.executable, "-m", "aioraft", "serve", "--config", self._file.name, *which]
         with self.log.open("ab") as log, hears_hang_ups():
             self.process = subprocess.Popen(command, cwd=self._file.parent, stdin=subprocess.DEVNULL, stderr=log)
 
     def wait_answer(self, path: str = "/raft/readyz") -> None:
-        """Wait until it answers so with 200; by default that is when it is ready."""
+        """Wait until a GET of `path` returns 200. By default, that is when the node is ready."""
         until = time.monotonic() + DEADLINE_S
         while True:
             with contextlib.suppress(ConnectionError):
@@ -73,7 +73,7 @@ class Served:
         return status
 
     def call(self, method: str, path: str, body: str | bytes | None = None, **headers: str) -> tuple[int, Any]:
-        """Return the status, and the body: what is in it where it is JSON."""
+        """Return the status and the body. A JSON body is decoded."""
         with self.connected() as connection:
             connection.request(method, path, body, headers)
             answer = connection.getresponse()
@@ -92,7 +92,7 @@ class Served:
 
 @contextlib.contextmanager
 def serving(folder: pathlib.Path, text: str, numbers: tuple[int, ...] = (1, 2, 3)) -> Iterator[list[Served]]:
-    """Nodes with this file, and ports that are free, not started yet. Their logs must hold no tracebacks."""
+    """Yield unstarted nodes with the configuration `text` on free ports. Their logs must have no tracebacks."""
     with reserved_addresses(6) as addresses:
         for number in (1, 2, 3):
             text = text.replace(f"127.0.0.1:740{number}", addresses[number])
@@ -114,7 +114,7 @@ def serving(folder: pathlib.Path, text: str, numbers: tuple[int, ...] = (1, 2, 3
 
 @contextlib.contextmanager
 def three_served(folder: pathlib.Path) -> Iterator[list[Served]]:
-    """Three that are ready, from the example."""
+    """Yield three ready nodes with the example configuration."""
     with serving(folder, example().replace("[config]\n", QUICK)) as served:
         for one in served:
             one.start()

@@ -1,6 +1,6 @@
-"""One replica whose state machine has snapshots: it says how far it is with them, and stops there when it is told to.
+"""One replica whose state machine has snapshots. On request, it pauses at a stage of a snapshot and reports that.
 
-It speaks the language of `counting_node.py`. Its events are `{"event": "stage", "stage": ...}`, one of `STAGES`.
+It uses the protocol of `counting_node.py`. It adds events `{"event": "stage", "stage": ...}` for the `STAGES`.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from counting_node import Counts, Replica, Sequence, run, say
 
 CAPTURING, WRITING, RESTORING, RESTORED = STAGES = ("capturing", "writing", "restoring", "restored")
 HOLD_S = 120.0
-"""Longer than any test: whoever is told to stop somewhere is killed there, or told to go on."""
+"""How long a replica pauses at a stage: long enough for the test to kill it there."""
 CHUNK_BYTES = 64 * 1024
 
 
 class Snapshots(Counts):
-    """Counts, with as many bytes beside them as it is told, so that a snapshot takes as long as a test needs."""
+    """A `Counts` whose snapshots have `ballast_bytes` of padding, so that they take as long as a test needs."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -70,7 +70,7 @@ class Snapshots(Counts):
 
 
 class SnapshotReplica(Replica):
-    """Does what is asked about snapshots, too."""
+    """A `Replica` that also handles requests about snapshots."""
 
     def __init__(self, node: aioraft.Node[int], machine: Snapshots, incarnation: str, seed: str) -> None:
         super().__init__(node, machine, incarnation, seed)
@@ -83,18 +83,18 @@ class SnapshotReplica(Replica):
         }
 
     async def _load_ballast(self, bytes_each: int) -> None:
-        """Have so many bytes in the next snapshots."""
+        """Add `bytes_each` bytes of padding to each later snapshot."""
         self._snapshots.ballast_bytes = bytes_each
 
     async def _hold(self, stage: str) -> None:
-        """Stop at `stage` from now on."""
+        """Pause at `stage` from now on."""
         self._snapshots.hold_at = stage
 
     async def _snapshot(self) -> int:
         return await self._node.snapshot()
 
     async def _read(self, after: int, through: int) -> dict[str, Any]:
-        """Read `commits(after)`; what is compacted is passed over, as the error says."""
+        """Read `commits(after)` up to `through`. After `Compacted`, begin again at the index that the error gives."""
         restarts: list[int] = []
         while True:
             sequence = Sequence()

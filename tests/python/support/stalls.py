@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Protocol
 
 
 class Now(NamedTuple):
-    """A moment of this thread. Looking takes a while itself, in which the thread may lose its processor."""
+    """A reading of this thread's clocks. Reading takes time, in which the thread may be preempted."""
 
     begun_s: float
     ended_s: float
@@ -36,7 +36,7 @@ class Now(NamedTuple):
 
 
 class Busy(Protocol):
-    """A state machine that says how long it has worked on the loop."""
+    """A state machine that measures the time that it spends on the event loop."""
 
     wall_s: float
     processor_s: float
@@ -50,16 +50,16 @@ def resident_bytes(which: str) -> int:
 
 
 def forget_peak() -> int:
-    """Begin a new peak; return what is resident now."""
+    """Reset the peak of resident memory, and return the current size."""
     pathlib.Path("/proc/self/clear_refs").write_text("5")
     return resident_bytes("VmRSS")
 
 
 async def longest_stall_s(machine: Busy, done: asyncio.Future[Any]) -> float:
-    """How long other tasks had to wait for their turn until `done`, beyond the state machine's own time.
+    """Return the event loop's longest stall until `done` completes, without the state machine's own time.
 
-    What the machine's other processes cost is no stall: a wait counts if this thread was at work, or if no thread of
-    this process was kept from its work meanwhile.
+    Delays that other processes cause do not count. A stall is the larger of two times: this thread's processor time,
+    and the wall time minus the time that this process's threads waited for a processor.
     """
     longest_s = 0.0
     last, wall_s, processor_s = Now.read(), machine.wall_s, machine.processor_s
@@ -74,9 +74,9 @@ async def longest_stall_s(machine: Busy, done: asyncio.Future[Any]) -> float:
 
 
 async def longest_wait_s(done: asyncio.Future[Any]) -> float:
-    """How long other tasks had to wait for their turn until `done`, beside threads that want the GIL.
+    """Return the event loop's longest stall until `done` completes, while other threads compete for the GIL.
 
-    It gives the GIL away only where the loop does. What the machine's other processes cost is no wait.
+    The measurement itself does not release the GIL. Delays that other processes cause do not count.
     """
     queues = _Queues()
     longest_s, last, queued_s = 0.0, time.perf_counter(), queues.read_s()
@@ -90,7 +90,7 @@ async def longest_wait_s(done: asyncio.Future[Any]) -> float:
 
 
 class _Queues:
-    """How long Python's threads have waited for a processor. Unlike Python's own functions it reads with the GIL held."""
+    """Measures how long Python's threads have waited for a processor. It reads /proc without releasing the GIL."""
 
     _libc = ctypes.PyDLL(None)
 
@@ -101,7 +101,7 @@ class _Queues:
         self._text = ctypes.create_string_buffer(64)
 
     def read_s(self) -> float:
-        """What has come up since each thread was seen first."""
+        """Return the total wait of all threads, each since this method first saw it."""
         for thread in threading.enumerate():
             if (number := thread.native_id) is not None and number not in self._files:
                 self._files[number] = self._libc.open(b"/proc/self/task/%d/schedstat" % number, os.O_RDONLY)
@@ -109,7 +109,7 @@ class _Queues:
         return (sum(map(self._look_ns, self._files)) - self._earlier_ns) / 1e9
 
     def _look_ns(self, thread: int) -> int:
-        """Of a thread that has ended, what it came to."""
+        """Return a thread's total wait. For a thread that has ended, return the last value read."""
         length = self._libc.pread(self._files[thread], self._text, len(self._text) - 1, ctypes.c_long(0))
         if length > 0:
             self._queued_ns[thread] = int(self._text.raw[:length].split()[1])

@@ -1,4 +1,4 @@
-"""A replica that proposes 64 bytes at a time and knows how long it waited for an answer at most, and what its machine did then."""
+"""A replica that proposes commands of about 64 bytes, and measures pauses between answers and stalls of its machine."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 from counting_node import Counts, Replica, run
 
-# How often it looks whether the machine lets it run.
+# The interval at which the replica checks for stalls.
 LOOK_S = 0.01
 
 
@@ -39,8 +39,10 @@ class Steady(Replica):
         return goes_on
 
     async def _pauses(self) -> dict[str, float]:
-        """Since it was last asked: how many answers came, the longest pause between two of them, and the longest time for
-        which the machine kept this process, or its disk, from going on."""
+        """Return the number of answers, the longest pause between two and the longest stall, since the last call.
+
+        The stall is at least the longest fsync that the node's status reports.
+        """
         if self._answered_at is not None:
             self._longest_pause = max(self._longest_pause, time.monotonic() - self._answered_at)
         stall = max(self._longest_stall, self._node.status().fsync_max_ns / 1e9)

@@ -1,4 +1,4 @@
-"""A core that a test moves by hand, for what a real cluster shows only by chance: which await is pending when."""
+"""A fake core that a test drives step by step, to reach orders of events that a real cluster shows only by chance."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class StubCore:
-    """Holds what the facade reads; each wait is resolved by the methods below."""
+    """Has the attributes that `Node` and its iterators read from a core. The methods below complete their waits."""
 
     def __init__(self) -> None:
         self.stopped: BaseException | None = None
@@ -21,14 +21,14 @@ class StubCore:
         self.read_gate: asyncio.Future[None] | None = None
         self.leadership: tuple[int, int, int | None, int | None] = (1, 0, None, None)
         self.full = False
-        self.fills_up = False  # at each propose_many
+        self.fills_up = False  # if true, each propose_many sets `full`
         self.proposed: list[bytes] = []
         self._waits: list[asyncio.Future[None]] = []
 
     def as_core(self) -> Core:
         return cast("Core", self)
 
-    # What tests do
+    # Called by tests
 
     def apply(self, *datas: bytes) -> None:
         for data in datas:
@@ -49,7 +49,7 @@ class StubCore:
         self.stopped = error
         self._wake()
 
-    # What the facade calls
+    # Called by the code under test
 
     def wait_applied(self, beyond: int) -> asyncio.Future[None]:
         return self._wait()
@@ -101,6 +101,6 @@ class StubCore:
 
 
 async def settle() -> None:
-    """Let every task run until it waits for something that only the test can bring."""
+    """Let every task run until it waits for the test's next step."""
     for _ in range(20):
         await asyncio.sleep(0)

@@ -18,7 +18,7 @@ CALLS = 5
 def forks(cluster: aioraft.sync.Client) -> None:
     """Fork under load, as gunicorn with a preloaded application and Celery do; each child counts by itself."""
     hits = cluster.object(Counter, "hits")
-    lock = cluster.lock("shared")  # made before the fork, entered behind it
+    lock = cluster.lock("shared")  # created before the fork, entered after it
     ended = threading.Event()
 
     def use() -> None:
@@ -39,7 +39,7 @@ def forks(cluster: aioraft.sync.Client) -> None:
         forked = os.fork()
         if forked == 0:
             count()
-            sys.exit()  # through `with`, and all that runs at the end of an interpreter
+            sys.exit()  # leaves the `with` block, and runs the interpreter's exit handlers
         children = [multiprocessing.get_context("fork").Process(target=count) for _ in range(CHILDREN)]
         for child in children:
             child.start()

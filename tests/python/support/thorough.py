@@ -1,4 +1,4 @@
-"""What `make test` does once or a few times, and `make nightly` often: AIORAFT_NIGHTLY=1 is the difference."""
+"""Numbers of repetitions: few in `make test`, and many in `make nightly`, which sets AIORAFT_NIGHTLY=1."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ NIGHTLY: Final = bool(os.environ.get("AIORAFT_NIGHTLY"))
 
 
 def rounds(few: int, *, nightly: int) -> int:
-    """Return how often a test repeats what has a random moment in it."""
+    """Return how often a test repeats a randomised step."""
     return nightly if NIGHTLY else few

@@ -12,7 +12,7 @@ from processes import P, reserved_addresses, three_of_kind
 
 
 class Tunnel:
-    """Stands before a node, as a proxy does. A test can disturb its connections; new ones work."""
+    """A proxy in front of a node. A test can disturb its current connections; later ones work."""
 
     def __init__(self, target: str) -> None:
         self._target = target.rsplit(":", 1)
@@ -21,7 +21,7 @@ class Tunnel:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[str]:
-        """Return where it listens."""
+        """Run the proxy, and yield its address."""
         server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
         try:
             yield "127.0.0.1:{1}".format(*server.sockets[0].getsockname())
@@ -30,19 +30,19 @@ class Tunnel:
             self.cut()
 
     def cut(self) -> None:
-        """Break the connections that there are."""
+        """Abort the current connections."""
         for writer in self._writers:
             writer.transport.abort()
         self._writers.clear()
 
     def inject(self, data: bytes) -> None:
-        """Send `data` to both ends of the connections that there are."""
+        """Send `data` to both ends of the current connections."""
         for writer in self._writers:
             if not writer.is_closing():
                 writer.write(data)
 
     def forget(self) -> None:
-        """Forward nothing any more on the connections that there are."""
+        """Stop forwarding on the current connections, but leave them open."""
         for is_dead in self._open:
             is_dead.set()
 
@@ -71,7 +71,7 @@ class Tunnel:
 async def three_behind_tunnels(
     kind: type[P], folder: pathlib.Path, seed: int, **settings: Any
 ) -> AsyncIterator[tuple[P, list[Tunnel]]]:
-    """As `three_of_kind`, with a tunnel before each process."""
+    """Like `three_of_kind`, with a tunnel in front of each process."""
     async with contextlib.AsyncExitStack() as stack:
         listen = stack.enter_context(reserved_addresses(3))
         tunnels = {number: Tunnel(address) for number, address in listen.items()}

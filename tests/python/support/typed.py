@@ -1,4 +1,4 @@
-"""The command `aioraft` in a test's own process, beside the nodes that it asks: a process for each takes a second."""
+"""Runs the `aioraft` command in the test's own process, because a new process for each call would take a second."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Typed:
         self._capsys = capsys
 
     async def __call__(self, *arguments: str, status: ExitStatus = ExitStatus.OK) -> str:
-        """Return what was said, on standard output where all is well."""
+        """Run a command and check its exit status. Return its standard output, or its standard error if it fails."""
         typed = [*arguments, "--cluster", "aioraft.testing"]
         self._capsys.readouterr()
         ended = await asyncio.to_thread(_cli.main, typed)

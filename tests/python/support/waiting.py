@@ -1,4 +1,4 @@
-"""What tests that look at a running node share: waiting for what nobody calls back about."""
+"""Polling, for conditions of a running node that have no notification."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from processes import DEADLINE_S
 
 
 async def until(condition: Callable[[], bool], what: str) -> None:
-    """Look again and again until `condition` holds; fails with `what` after `DEADLINE_S`."""
+    """Poll until `condition` holds. After `DEADLINE_S`, fail with `what` in the message."""
     try:
         async with asyncio.timeout(DEADLINE_S):
             while not condition():

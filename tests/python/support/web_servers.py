@@ -22,7 +22,7 @@ MOUNT = "/raft"
 
 @contextlib.asynccontextmanager
 async def served_by_aiohttp(node: aioraft.Calls[Any], **settings: Any) -> AsyncIterator[str]:
-    """Serve `node`, which is started with the application, and its admin application; the address of the latter."""
+    """Serve the admin application of `node` with aiohttp, which also starts the node. Yield the admin URL."""
     app = web.Application()
     aioraft.aiohttp.setup(app, node)
     app.add_subapp(MOUNT, aioraft.aiohttp.admin(node, **settings))
@@ -32,7 +32,7 @@ async def served_by_aiohttp(node: aioraft.Calls[Any], **settings: Any) -> AsyncI
 
 @contextlib.asynccontextmanager
 async def running(app: web.Application) -> AsyncIterator[str]:
-    """Run an application of aiohttp; its address, without a slash at the end."""
+    """Run an aiohttp application, and yield its URL without a trailing slash."""
     runner = web.AppRunner(app)
     await runner.setup()
     try:
@@ -45,7 +45,7 @@ async def running(app: web.Application) -> AsyncIterator[str]:
 
 @contextlib.asynccontextmanager
 async def served_by_uvicorn(node: aioraft.Calls[Any], **settings: Any) -> AsyncIterator[str]:
-    """The same for a FastAPI application."""
+    """Like `served_by_aiohttp`, with FastAPI and uvicorn."""
     app = FastAPI(lifespan=aioraft.asgi.lifespan(node))
     app.mount(MOUNT, aioraft.asgi.admin(node, **settings))
     async with running_on_uvicorn(app) as url:
@@ -57,7 +57,7 @@ async def served_by_uvicorn(node: aioraft.Calls[Any], **settings: Any) -> AsyncI
 
 @contextlib.asynccontextmanager
 async def running_on_uvicorn(app: FastAPI, address: str = "127.0.0.1:0") -> AsyncIterator[str]:
-    """Run an ASGI application; its address, without a slash at the end."""
+    """Run an ASGI application, and yield its URL without a trailing slash."""
     server = uvicorn.Server(uvicorn.Config(app, log_level="warning", timeout_graceful_shutdown=5))
     with bound(address) as listening:
         serving = asyncio.create_task(server.serve([listening]))
@@ -76,7 +76,7 @@ SERVERS: dict[str, Callable[..., contextlib.AbstractAsyncContextManager[str]]] =
 
 
 def bound(address: str = "127.0.0.1:0") -> socket.socket:
-    """A port, of the system's choice unless one is given."""
+    """Return a socket bound to `address`, by default to a free port."""
     host, _, port = address.rpartition(":")
     listening = socket.socket()
     listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
