@@ -1,9 +1,8 @@
-# Needs Rust, Python 3.11 with pip and venv, gcc and make. Everything else comes into .venv.
+# Needs Rust, Python 3.11 with pip and venv, gcc and make. Everything else is installed into .venv.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-# What building needs, what testing and checking need beyond it, what aioraft is measured beside, and what makes
-# pages and wheels for other machines.
+# Stamp files: each records that a dependency group of pyproject.toml is installed in .venv.
 BUILD_TOOLS := $(VENV)/.build-tools
 DEV_TOOLS := $(VENV)/.dev-tools
 BENCH_TOOLS := $(VENV)/.bench-tools
@@ -12,37 +11,38 @@ FRAMEWORK_TOOLS := $(VENV)/.framework-tools
 PATRONI_TOOLS := $(VENV)/.patroni-tools
 DOCS_TOOLS := $(VENV)/.docs-tools
 WHEEL_TOOLS := $(VENV)/.wheel-tools
-# A protoc generates raft's messages when cargo builds: the virtual environment's, whatever else is on PATH. PROTOC would
-# say so too, but then `make wheel`, which has a protoc of its own, would find nothing of what is built fit for use.
+# cargo runs protoc to generate raft's messages, so the virtual environment's comes first on PATH. PROTOC is not used:
+# `make wheel` has its own protoc, and a different value would make cargo compile everything that depends on it again.
 export PATH := $(CURDIR)/$(BIN):$(PATH)
 unexport PROTOC
-# Tests start Python a thousand times: compiling aioraft's modules each time would take most of theirs.
+# Tests start Python a thousand times. Without cached bytecode, compiling aioraft's modules would take most of their time.
 unexport PYTHONDONTWRITEBYTECODE
 export PYO3_PYTHON := $(CURDIR)/$(BIN)/python
-# The versions of all tools that this was tested with: what their makers bring out tomorrow breaks nothing that works today.
+# Pin all tools to the tested versions, so that a new release of one cannot break the build.
 export PIP_CONSTRAINT := $(CURDIR)/.ci/constraints.txt
 
-# What decides is tested with Rust's checks on, raft-rs too. Tests and the extension module share the compiled dependencies.
+# Tests run with debug assertions and overflow checks, in aioraft and raft-rs.
+# Tests and the extension module share the compiled dependencies.
 CHECKED := --release --config .ci/checked.toml
 
-# The simulated world. Compiled in one piece it runs a quarter faster, which pays from a thousand seeds on.
+# The simulator. SIM compiles it as one codegen unit: it runs a quarter faster, which pays off from a thousand seeds on.
 WORLD := $(CHECKED) --no-default-features --features mutants
 SIM := $(WORLD) --config profile.release.package.aioraft.codegen-units=1 --config profile.release.package.aioraft.opt-level=3
 
-# They are read out of a module that nobody runs.
+# The stubs are read from a build of the extension module that is never run, so it needs no optimisation.
 STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release --config profile.release.package.aioraft.opt-level=0
 
-# The extension module, into .venv. It has the echo driver, which tests of the Python classes need and no wheel has.
+# Builds the extension module into .venv. Unlike a wheel it has the echo driver, which tests of the Python classes need.
 DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --features echo --group build --extras cli,objects
 
-# Types of the programs in README and docs. Tests that are named run whatever their marks.
+# Type checks of the programs in README and docs. They are marked as nightly, but a test that is named always runs.
 SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_hold_their_types \
 	tests/python/documents/test_tutorial.py::test_its_programs_hold_their_types
 
-# Worlds that `make sim` runs.
+# The number of seeds that `make sim` runs.
 SEEDS ?= 1000
 
-# Of pytest. Each has up to three processes at work, which often wait: three workers keep two cores busy.
+# The number of pytest workers. Each runs up to three processes, which often wait: three workers keep two cores busy.
 WORKERS ?= 3
 
 .DEFAULT_GOAL := help
@@ -51,43 +51,44 @@ WORKERS ?= 3
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 16
 
-demo: build ## Three processes, their leader killed half-way (ARGS="--input FILE --out DIR")
+demo: build ## Run three processes, and kill their leader half-way (ARGS="--input FILE --out DIR")
 	@$(BIN)/python examples/demo.py $(ARGS)
 
-test: test-rust test-python ## All that users can call, every rule and every fault once
+test: test-rust test-python ## Run the Rust and Python tests: the whole API, every rule and every fault once
 
 test-rust: $(BUILD_TOOLS)
 	cargo test $(WORLD) --lib
 
-# What needs an interpreter, of the bridge's own tests. All else of it is tested from Python.
+# The bridge's Rust tests, which must link with libpython. The rest of the bridge is tested from Python.
 test-bridge: $(BUILD_TOOLS)
 	@libdir=$$($(BIN)/python -c 'import sysconfig as s; print(s.get_config_var("LIBDIR") if s.get_config_var("Py_ENABLE_SHARED") else "")'); \
 	if [ -n "$$libdir" ] && ls "$$libdir"/libpython3.*.so >/dev/null 2>&1; then LD_LIBRARY_PATH="$$libdir" cargo test $(CHECKED) --lib bridge; \
 	else echo "this Python has no libpython to link with: the bridge is tested by pytest alone"; fi
 
-# SEED=x runs one seed again (EDITION=n: as it was drawn then; TELL=1: with every event); FROM=x begins there instead of at a random seed.
-sim: $(BUILD_TOOLS) ## A simulated world, all faults, and its checkers (SEEDS=n FROM=seed, or SEED=x again)
+# SEED=x replays one seed (EDITION=n: with version n of the generator; TELL=1: printing every event).
+# FROM=x starts at that seed instead of a random one.
+sim: $(BUILD_TOOLS) ## Run the simulator with all faults and checkers (SEEDS=n FROM=seed, or SEED=x to replay one)
 	@cargo run --quiet $(SIM) --example sim -- \
 		$(if $(SEED),$(if $(TELL),tell,seed) $(SEED) $(EDITION),seeds $(SEEDS) $(or $(FROM),new) $(SECONDS))
 
-sim-mutants: $(BUILD_TOOLS) ## Deliberate bugs: which checker of the simulated world finds each, and how soon
+sim-mutants: $(BUILD_TOOLS) ## Inject deliberate bugs, and show which of the simulator's checkers finds each, and how soon
 	@cargo run --quiet $(SIM) --example sim -- mutants
 
 test-python: venv build
 	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(ARGS)
 
-# Compiled as by `make build`: once for both.
-test-pythons: $(BUILD_TOOLS) ## Quick tests with every Python from 3.11 on that is on this machine (ARGS=tests/python/unit)
+# Uses the options of `make build`, so that both share the compiled code.
+test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=tests/python/unit)
 	$(BIN)/maturin build --release --features echo --config .ci/checked.toml --compatibility linux --out target/pythons/dist
 	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),tests/python/unit tests/python/cluster/test_propose.py)
 
-# CHROMIUM=/path/to/it where it has another name, or is not on PATH.
-test-browser: $(BROWSER_TOOLS) build ## The dashboard in headless Chromium, which is installed if there is none; takes the pictures in docs/
+# CHROMIUM=/path/to/it if it has another name, or is not on PATH.
+test-browser: $(BROWSER_TOOLS) build ## Test the dashboard in headless Chromium, which is installed if it is missing; takes the pictures in docs/
 	CHROMIUM=$(CHROMIUM) $(BIN)/python -m pytest $(or $(ARGS),tests/browser)
 
-# PROMETHEUS=/path/to/it where it has another name, or is not on PATH.
+# PROMETHEUS=/path/to/it if it has another name, or is not on PATH.
 test-alerts: PROMETHEUS ?= $(or $(shell command -v prometheus),$(CURDIR)/.tools/usr/bin/prometheus)
-test-alerts: venv build ## The documented alerts in a real Prometheus, which is Debian's if there is none
+test-alerts: venv build ## Test the documented alerts in a real Prometheus; downloads Debian's if none is installed
 	@test -x "$(PROMETHEUS)" || $(MAKE) --no-print-directory .tools/usr/bin/prometheus
 	PROMETHEUS=$(PROMETHEUS) $(BIN)/python -m pytest $(or $(ARGS),tests/alerts)
 
@@ -96,27 +97,28 @@ test-alerts: venv build ## The documented alerts in a real Prometheus, which is 
 	@mkdir -p .tools && cd .tools && { apt-get update -qq && apt-get download -qq prometheus && dpkg -x prometheus_*.deb . && rm prometheus_*.deb; } >&2 || \
 		{ echo "install Prometheus, or say where it is: make test-alerts PROMETHEUS=/path/to/it" >&2; exit 1; }
 
-test-frameworks: $(FRAMEWORK_TOOLS) build ## Django under gunicorn, and Celery's beat, on aioraft.sync
+test-frameworks: $(FRAMEWORK_TOOLS) build ## Test Django under gunicorn, and Celery's beat, on aioraft.sync
 	$(BIN)/python -m pytest $(or $(ARGS),tests/frameworks)
 
-# Disks and processes of three machines, which are gone with the namespace. POSTGRES_BIN=/path/to/its/bin where PostgreSQL 15 is elsewhere.
-test-patroni: $(PATRONI_TOOLS) build ## PostgreSQL 15 under Patroni, with aioraft behind its section raft: (PATRONI_SOURCE=its/repository)
+# The tests mount the disks of three machines, which vanish with the mount namespace.
+# POSTGRES_BIN=/path/to/its/bin if PostgreSQL 15 is elsewhere.
+test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with aioraft as its configuration store (PATRONI_SOURCE=its/repository)
 	unshare --mount $(if $(filter-out 0,$(shell id -u)),--map-root-user) $(BIN)/python -m pytest -s $(or $(ARGS),tests/patroni)
 
-test-large: venv build ## A state of 1 GiB, taken, sent and restored: stalls, memory, latency of proposals (prints the figures)
+test-large: venv build ## Take, send and restore a snapshot of 1 GiB; prints stalls, memory and the latency of proposals
 	AIORAFT_STATE_MIB=1024 $(BIN)/python -m pytest -rP tests/python/processes/test_snapshot_size.py tests/python/processes/test_snapshot_transfer.py
 
-test-lowest: venv build ## The oldest allowed versions of what the extras need, and of pytest
+test-lowest: venv build ## Test with the oldest allowed versions of pytest and of the extras' dependencies
 	$(BIN)/python .ci/lowest.py
 
-test-chaos: venv build judge ## That `make chaos` would notice
+test-chaos: venv build judge ## Test that `make chaos` detects violations
 	$(BIN)/python -m pytest tests/chaos
 
-nightly: venv ## Everything, for hours; goes on after a failure and ends with a table (STAGES="sim chaos" SECONDS=60)
+nightly: venv ## Run the long checks, for hours; continues after a failure and ends with a table (STAGES="sim chaos" SECONDS=60)
 	@$(BIN)/python .ci/nightly.py $(STAGES) $(if $(SECONDS),--seconds $(SECONDS))
 
-# Those that are written in Python keep one core busy each, and compilers end with a long crate: side by side they share two.
-verify: venv build ## Formats, lints, types and stubs; changes nothing
+# The Python checkers use one core each, and so does the last, long crate of a Rust build: in parallel they use two.
+verify: venv build ## Check formatting, lints, types and stubs; changes nothing
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target verify-rust verify-python
 
 verify-rust:
@@ -141,90 +143,90 @@ verify-features: $(BUILD_TOOLS) ## Lint each set of features by itself
 	cargo clippy --release --no-default-features --features driver -- -D warnings
 	cargo clippy --release -- -D warnings
 
-# Types are all that can be checked of it on Linux.
+# On Linux, the macOS code can only be type-checked.
 check-macos: venv $(WHEEL_TOOLS) ## Type-check Rust and Python for macOS, on arm64 and x86_64
 	$(BIN)/python .ci/cross.py check macos-arm64 macos-x86_64
 	$(BIN)/mypy --platform darwin python
 
-fix: venv ## Format, and apply what the linters can mend themselves
+fix: venv ## Format, and apply the linters' automatic fixes
 	cargo fmt
 	cargo fmt --manifest-path fuzz/Cargo.toml
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-bench: $(BUILD_TOOLS) optimised ## Hot paths, the bare bridge, one node, three processes, failover (ARGS="--rounds 3 --seconds 3")
+bench: $(BUILD_TOOLS) optimised ## Measure hot paths, the bridge alone, one node, three processes and failover (ARGS="--rounds 3 --seconds 3")
 	@rm -rf target/criterion
 	cargo bench --quiet --package aioraft-benches --features times --bench hot_paths -- --noplot --quiet
 	@$(BIN)/python benches/criterion_results.py
 	@$(BIN)/python benches/end_to_end.py $(ARGS)
 
-bench-failover: optimised ## How long a cluster stands still when its leader is killed (ARGS="--kills 40 --nodes 3")
+bench-failover: optimised ## Measure how long a cluster is unavailable when its leader is killed (ARGS="--kills 40 --nodes 3")
 	@$(BIN)/python benches/failover.py $(ARGS)
 
-bench-long: optimised ## Memory over 5 million proposals; how soon a log of a million entries is open and replayed
+bench-long: optimised ## Measure memory over 5 million proposals, and the time to open and replay a million entries
 	@$(BIN)/python benches/long_run.py $(ARGS)
 
-instructions: $(BUILD_TOOLS) ## Count the instructions of the hot paths, and compare (ARGS=--write commits to the new counts)
+instructions: $(BUILD_TOOLS) ## Count the instructions of the hot paths, and compare with the saved counts (ARGS=--write saves new ones)
 	@cargo bench --quiet --package aioraft-benches --bench instructions -- $(ARGS)
 
-bench-peers: $(BENCH_TOOLS) optimised ## aioraft beside etcd and PySyncObj, in turns on one disk (ARGS="--rounds 5 --seconds 4 --publish")
+bench-peers: $(BENCH_TOOLS) optimised ## Compare aioraft with etcd and PySyncObj, in alternating runs on one disk (ARGS="--rounds 5 --seconds 4 --publish")
 	cargo build --quiet --release --package aioraft-benches --bin without_python
 	@$(BIN)/python benches/side_by_side.py $(ARGS)
 
-bench-calls: $(BENCH_TOOLS) optimised ## Objects, locks and clients beside Redis, etcd and PySyncObj, in turns (ARGS="--rounds 5 --publish")
+bench-calls: $(BENCH_TOOLS) optimised ## Compare objects, locks and clients with Redis, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --publish")
 	@$(BIN)/python benches/applications.py $(ARGS)
 
-bench-raw: optimised ## aioraft.raw beside raft-rs without Python, in turns (ARGS="--rounds 5 --seconds 2")
+bench-raw: optimised ## Compare aioraft.raw with raft-rs without Python, in alternating runs (ARGS="--rounds 5 --seconds 2")
 	cargo build --quiet --release --package aioraft-benches --bin raw_pump
 	@$(BIN)/python benches/raw_pump.py $(ARGS)
 
-fuzz: $(BUILD_TOOLS) .tools/bin/cargo-fuzz ## Throw anything at wire, handshake, log records, snapshots and engine (SECONDS=1200 for each; needs a nightly Rust)
+fuzz: $(BUILD_TOOLS) .tools/bin/cargo-fuzz ## Fuzz frames, the handshake, log records, snapshots and the engine (SECONDS=1200 for each; needs a nightly Rust)
 	@for target in frames handshake log_records snapshots peers; do \
 		RUSTUP_TOOLCHAIN=$${RUSTUP_TOOLCHAIN:-nightly} .tools/bin/cargo-fuzz run --fuzz-dir fuzz --sanitizer none $$target -- -max_total_time=$(or $(SECONDS),1200) -print_final_stats=1 || exit 1; \
 	done
 
-soak: build ## Three processes under faults: is memory flat, is all counted once? (SECONDS=3600)
+soak: build ## Run three processes under faults; check for leaks and for lost or repeated commands (SECONDS=3600)
 	@$(BIN)/python tests/soak/soak.py --seconds $(or $(SECONDS),3600)
 
-raw-calls: venv build ## Any call of aioraft.raw, with any arguments: none may end the process, or never return (SECONDS=3600)
+raw-calls: venv build ## Call aioraft.raw at random; no call may crash the process or hang (SECONDS=3600)
 	@$(BIN)/python tests/soak/raw_calls_soak.py --seconds $(or $(SECONDS),3600)
 
-chaos: build judge ## Processes, disks and links that fail; a judge of what the clients saw (SECONDS=600 NODES=3 SEED=x)
+chaos: build judge ## Make processes, disks and links fail, and check linearizability (SECONDS=600 NODES=3 SEED=x)
 	@$(BIN)/python tests/chaos/chaos.py --seconds $(or $(SECONDS),600) --nodes $(or $(NODES),3) $(if $(SEED),--seed $(SEED))
 
 judge: $(BUILD_TOOLS)
 	@cargo build --quiet $(WORLD) --example sim
 
-exits: venv build ## Every way to interrupt a node and to end its process, many times (RUNS=200)
+exits: venv build ## Repeat the tests that interrupt a node or end its process (RUNS=200)
 	AIORAFT_EXIT_RUNS=$(or $(RUNS),200) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal --timeout 3600 -rP tests/python/processes/test_node_exit.py tests/python/processes/test_core_exit.py
 
-constraints: ## Take the newest version of every tool, to test with and to commit
+constraints: ## Update .ci/constraints.txt to the newest version of every tool
 	@rm -rf target/newest
 	@$(PYTHON) -m venv target/newest
 	@PIP_CONSTRAINT= target/newest/bin/python -m pip install --quiet --upgrade 'pip>=25.1'
 	@PIP_CONSTRAINT= target/newest/bin/python -m pip install --quiet $(addprefix --group ,dev browser frameworks patroni docs wheel bench)
 	@target/newest/bin/python -m pip freeze --all --exclude setuptools >.ci/constraints.txt
 
-stubs: $(BUILD_TOOLS) ## Write the stubs of the extension module anew from the Rust sources
+stubs: $(BUILD_TOOLS) ## Regenerate the stubs of the extension module from the Rust sources
 	$(STUBS) --out stubs
 
-audit: venv .tools/bin/cargo-deny ## Known vulnerabilities, licenses and sources of all dependencies
+audit: venv .tools/bin/cargo-deny ## Check the known vulnerabilities, licenses and sources of the dependencies
 	@PATH="$(CURDIR)/.tools/bin:$$PATH" BIN=$(BIN) .ci/audit
 
-# With Rust's checks on, as its own tests have them: in half the time, and an eighth slower than a wheel.
+# With the same checks as the Rust tests. It compiles in half the time of a wheel, and runs an eighth slower.
 build: $(BUILD_TOOLS) ## Build the extension module into .venv, for tests and trials
 	@test -d target/release || echo "Building aioraft and what it depends on; the first time this takes some minutes." >&2
 	@$(DEVELOP) --config .ci/checked.toml </dev/null >&2
 
-optimised: $(BUILD_TOOLS) ## The same, compiled like a wheel, for measurements
+optimised: $(BUILD_TOOLS) ## Like `make build`, but optimised like a wheel, for measurements
 	@$(DEVELOP) </dev/null >&2
 
-docs: $(DOCS_TOOLS) build ## Pages of README and docs/ in target/docs; warnings are errors, and so is a public name without a place
+docs: $(DOCS_TOOLS) build ## Build README and docs/ as HTML in target/docs; fails on warnings, and on public names missing from the reference
 	@$(BIN)/python -m sphinx --fail-on-warning --keep-going --quiet -c docs . target/docs
 	@echo "target/docs/README.html"
 
 # Without the virtual environment on PATH, as pip is used elsewhere.
-wheel: $(BUILD_TOOLS) ## Build a wheel into dist/ as `pip install .` does, and look into it
+wheel: $(BUILD_TOOLS) ## Build a wheel into dist/ as `pip install .` does, and check it
 	PATH="$${PATH#*:}" $(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
 	$(BIN)/python .ci/check_wheel.py dist
 
@@ -235,7 +237,7 @@ wheel-manylinux: $(WHEEL_TOOLS) ## Build a wheel into dist/ that runs on any Lin
 	$(BIN)/maturin build --release --compatibility manylinux2014 --zig --out dist
 	$(BIN)/python .ci/check_wheel.py dist
 
-wheels: $(WHEEL_TOOLS) ## Build wheels into dist/ for Linux, Alpine and macOS, and look into each (PLATFORMS="linux-arm64 musl-arm64")
+wheels: $(WHEEL_TOOLS) ## Build wheels into dist/ for Linux, Alpine and macOS, and check each (PLATFORMS="linux-arm64 musl-arm64")
 	$(BIN)/python .ci/cross.py wheels dist $(or $(PLATFORMS),linux-x86_64 linux-arm64 musl-x86_64 macos-arm64 macos-x86_64)
 
 venv: $(DEV_TOOLS)

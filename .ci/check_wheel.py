@@ -1,4 +1,4 @@
-"""Looks into the newest wheel, and installs it as users do: into a new virtual environment, with no cargo on PATH."""
+"""Checks the newest wheel, and installs it as users do: into a new virtual environment, with no cargo on PATH."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ MACHINES = {
     ("macosx", 0x0100_0007): "x86_64",
     ("macosx", 0x0100_000C): "arm64",
 }
-"""What the headers of ELF and Mach-O say, in the words of platform tags."""
+"""Maps the machine numbers in ELF and Mach-O headers to their names in platform tags."""
 PROGRAM = """
 import asyncio, aioraft
 
@@ -64,7 +64,10 @@ def newest(folder: str) -> pathlib.Path:
 
 
 def compare_requirements() -> None:
-    """See that pip builds with what `make` does: beside a finished build, a wheel needs no protoc and proves none."""
+    """Check that pip builds with the same tools as `make`.
+
+    Building the wheel would not show a missing protoc: after an earlier build, cargo does not run it again.
+    """
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     if project["build-system"]["requires"] != project["dependency-groups"]["build"]:
         sys.exit("pyproject.toml: build-system.requires and the group build differ: let both name the same")
@@ -88,7 +91,7 @@ def look_into(path: pathlib.Path) -> None:
 
 
 def what_is_wrong(platform: str, module: bytes) -> str | None:
-    """Compare an extension module with the platform tag of its wheel, and see that nothing in it is for tests only."""
+    """Return an error if an extension module does not match its wheel's platform tag, or contains test code."""
     if b"aioraft-echo" in module:
         return "has the echo driver, which is for tests: build it without --features echo"
     if module.startswith(b"\x7fELF"):

@@ -1,4 +1,4 @@
-"""Compiles for the systems that wheels are made for, on any of them: zig compiles C and links.
+"""Cross-compiles for the platforms that have wheels, on any of them. zig is the C compiler and the linker.
 
 .ci/cross.py check macos-arm64 macos-x86_64      # types only: make check-macos
 .ci/cross.py wheels dist linux-arm64             # make wheels
@@ -24,7 +24,7 @@ TARGETS: Final = {
     "macos-arm64": ("aarch64-apple-darwin", None),
     "macos-x86_64": ("x86_64-apple-darwin", None),
 }
-"""By the names that people give them: Rust's name, and what a wheel promises to need of the system."""
+"""Maps a platform's name to its Rust target and to the compatibility tag of its wheel."""
 
 DEBIAN_RUST: Final = pathlib.Path("/usr/bin/rustc")
 DEBIAN_SOURCES: Final = pathlib.Path("/usr/lib/rustlib/src/rust/library/std")
@@ -46,7 +46,7 @@ def rust_for(target: str) -> tuple[dict[str, str], list[str]]:
             f"there is no standard library for {target}: `rustup target add {target}`. Where rustup reaches nothing, "
             "install Debian's packages rustc-web, cargo-web, rust-web-src and rust-web-llvm, which have its source"
         )
-    # They go before all else on PATH, but not what else is in their folder.
+    # Put only Debian's rustc and cargo first on PATH, not the rest of /usr/bin.
     first = ROOT / "target" / "debian-rust"
     first.mkdir(parents=True, exist_ok=True)
     for program in (DEBIAN_RUST, DEBIAN_RUST.with_name("cargo")):
@@ -55,7 +55,7 @@ def rust_for(target: str) -> tuple[dict[str, str], list[str]]:
     path = f"{first}{os.pathsep}{os.environ['PATH']}"
     if has_library(str(DEBIAN_RUST), target):  # such as libstd-rust-web-dev:arm64
         return {"PATH": path}, []
-    # The library is compiled along, which only an unstable option does.
+    # Compile the standard library from source, which needs an unstable option.
     return {"PATH": path, "RUSTC_BOOTSTRAP": "1"}, ["-Z", "build-std=std,panic_unwind"]
 
 
@@ -63,7 +63,7 @@ def run(target: str, *command: str) -> None:
     """Run a command that compiles for `target`, without an interpreter of that system: the stable ABI needs none."""
     variables, options = rust_for(target)
     environment = os.environ | variables | {"PYO3_CROSS_PYTHON_VERSION": "3.11"}
-    environment["CARGO_TARGET_DIR"] = str(ROOT / "target" / "cross")  # or `make test` would wait for its end
+    environment["CARGO_TARGET_DIR"] = str(ROOT / "target" / "cross")  # or `make test` would wait for cargo's lock
     environment.pop("PYO3_PYTHON", None)
     done = subprocess.run([*command, "--target", target, *options], cwd=ROOT, env=environment, check=False)
     if done.returncode != 0:
@@ -87,7 +87,7 @@ def main() -> None:
             run(target, "cargo-zigbuild", "check", "--lib", "--locked")
             continue
         promised = [] if promise is None else ["--compatibility", promise]
-        is_at_home = sys.platform == "darwin" and promise is None  # Apple's own linker is there
+        is_at_home = sys.platform == "darwin" and promise is None  # on macOS, use Apple's linker
         linker = [] if is_at_home else ["--zig"]
         build = ("maturin", "build", "--locked", "--profile", options.profile, *linker, *promised)
         run(target, *build, "--out", options.folder)

@@ -1,7 +1,7 @@
-"""Test what the extras need, and the pytest plugin, with the oldest versions that are allowed: `make test-lowest`.
+"""Test the extras and the pytest plugin with the oldest allowed versions of their dependencies: `make test-lowest`.
 
-pyproject.toml names them: all that an extra asks for by `>=`. What they need themselves is the newest that they allow,
-since that is what pip installs: an old aiohttp has to work beside today's yarl.
+These versions are the `>=` bounds of the extras in pyproject.toml. Indirect dependencies get their newest allowed
+version, as with any pip install: an old aiohttp has to work with today's yarl.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ TESTS: Final = (
     "tools/test_top.py",
 )
 
-# The oldest that runs on Python 3.11. Nothing can ask for a newer one: pytest loads the plugin, and not the other way.
+# The oldest pytest that runs on Python 3.11. The plugin cannot require a newer one: any installed pytest loads it.
 PYTEST: Final = ("pytest==6.2.5", "pluggy==0.13.1")
 PLUGIN_TEST: Final = """
 import asyncio
@@ -64,7 +64,7 @@ def lowest() -> list[str]:
 
 
 def tools() -> list[str]:
-    """Return what the tests need beside the extras, in the versions of constraints.txt."""
+    """Return the test tools, in the versions of constraints.txt."""
     names = ("fastapi", "hypothesis", "pytest", "pytest-asyncio", "pytest-timeout", "uvicorn", "uvloop")
     lines = (ROOT / ".ci/constraints.txt").read_text().splitlines()
     return [line for line in lines if line.split("==")[0] in names]
@@ -81,7 +81,7 @@ def environment(name: str, *packages: str) -> str:
 
 
 def main() -> None:
-    """Run both; the first failure ends it."""
+    """Test the plugin, then the extras. Stop at the first failure."""
     FOLDER.mkdir(parents=True, exist_ok=True)
     os.environ["PYTHONPATH"] = str(ROOT / "python")
     os.environ["PYTEST_ADDOPTS"] = "-p aioraft.testing.plugin"

@@ -1,8 +1,8 @@
-"""What `make test` has no time for: every stage, whatever came of the one before, and a table at the end.
+"""Runs the checks that are too slow for `make test`. It continues after a failed stage, and ends with a table.
 
 make nightly                              # some hours on two cores
 make nightly STAGES="sim mutants"         # these only
-make nightly SECONDS=60                   # so long for each stage that could go on for ever
+make nightly SECONDS=60                   # the duration of each stage that runs for a set time
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ SEED: Final = re.compile(r"(?:AIORAFT_TEST_SEED=|sim: seeds |--seed |FAILED: see
 
 @dataclasses.dataclass(frozen=True)
 class Stage:
-    """One command of make."""
+    """One invocation of make."""
 
     name: str
     command: str
     seconds: int | None = None
-    """How long it goes on, where that is a choice."""
+    """The stage's duration, if it takes `SECONDS`."""
 
 
 STAGES: Final = (
@@ -60,13 +60,13 @@ STAGES: Final = (
 
 @dataclasses.dataclass(frozen=True)
 class Result:
-    """What came of a stage."""
+    """The result of a stage."""
 
     stage: Stage
     status: int
     took_s: float
     seed: str
-    """The last one that the stage printed: a failure ends it."""
+    """The last seed that the stage printed. A stage stops at its first failure, so this seed reproduces it."""
 
     @property
     def row(self) -> str:
@@ -77,7 +77,7 @@ class Result:
 
 
 def run(stage: Stage, seconds: int | None) -> Result:
-    """Run it; what it says goes to the terminal and into a file."""
+    """Run a stage. Its output goes to the terminal and to a log file."""
     command = ["make", "--no-print-directory", *stage.command.split()]
     if stage.seconds is not None:
         command.append(f"SECONDS={seconds or stage.seconds}")
@@ -98,7 +98,7 @@ def run(stage: Stage, seconds: int | None) -> Result:
 
 
 def say(line: str) -> None:
-    """Print it at once."""
+    """Print a line and flush it."""
     sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
 

@@ -1,7 +1,7 @@
-"""Name the repository's public address in what a package index shows: `.ci/public_address.py ADDRESS TAG`.
+"""Add the repository's public address to the page on the package index: `.ci/public_address.py ADDRESS TAG`.
 
 It changes README.md, whose links are relative, and pyproject.toml, which has no addresses. The release workflow calls
-it before it builds. So the repository can move without a change.
+it before it builds, so no committed file has to change when the repository moves.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs quick tests with every Python that is on this machine: one wheel serves them all.
+"""Runs quick tests with every Python on this machine. The same wheel works for all of them.
 
 .ci/pythons.py dist tests/python/unit
 """
@@ -19,7 +19,7 @@ import check_wheel
 ROOT: Final = pathlib.Path(__file__).parents[1]
 OLDEST: Final = (3, 11)
 PLACES: Final = ("~/.pyenv/versions/*/bin/python3", "~/.local/share/uv/python/*/bin/python3")
-"""Where pyenv and uv keep theirs; all others are on PATH."""
+"""Where pyenv and uv install interpreters. All others are found on PATH."""
 QUESTION: Final = """
 import sys, sysconfig
 print(*sys.version_info[:3], sys.implementation.name, sysconfig.get_config_var("Py_GIL_DISABLED") or 0)
@@ -36,17 +36,17 @@ class Python:
 
     @property
     def name(self) -> str:
-        """As its command is called, without "python"."""
+        """The command's name without "python", such as "3.13t"."""
         return f"{self.version[0]}.{self.version[1]}{'t' if self.is_free_threaded else ''}"
 
 
 def found() -> Iterator[Python]:
-    """Look for CPython; of a version that is there several times, all."""
+    """Yield every supported CPython, also several of the same version."""
     on_path = (shutil.which(f"python3.{minor}{kind}") for minor in range(OLDEST[1], 30) for kind in ("", "t"))
     kept = (str(path) for place in PLACES for path in pathlib.Path("/").glob(os.path.expanduser(place)[1:]))
     for path in {path for path in (*on_path, *kept) if path is not None}:
         asked = subprocess.run([path, "-c", QUESTION], capture_output=True, text=True, check=False)
-        if asked.returncode != 0:  # one of pyenv's commands, for a version that is not chosen here
+        if asked.returncode != 0:  # a pyenv shim of a version that is not selected
             continue
         major, minor, patch, name, is_free_threaded = asked.stdout.split()
         if name == "cpython" and (int(major), int(minor)) >= OLDEST:

@@ -1,4 +1,4 @@
-"""Runs a wheel for another Linux: three nodes, of which the leader is killed, in a root directory of that kind.
+"""Tests a wheel for another Linux: runs three nodes in a root directory of that system, and kills the leader.
 
 .ci/run_elsewhere.py ROOT dist/aioraft-*-manylinux*_aarch64.whl --emulator /usr/bin/qemu-aarch64-static
 .ci/run_elsewhere.py ROOT dist/aioraft-*-musllinux*_x86_64.whl --python /usr/bin/python3.12

@@ -1,5 +1,5 @@
-# Wheels, the sdist and the pages of the manual. A pushed tag such as v1.2.3 publishes them; started by hand it only builds and
-# tests. What a maintainer does is in docs/releasing.md.
+# Builds the wheels, the sdist and the manual. A pushed tag such as v1.2.3 publishes them; a manual run only builds and
+# tests. docs/releasing.md has the maintainer's steps.
 name: Release
 
 on:
@@ -55,7 +55,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # Each is built on a machine of its own kind, so that its tests run there.
+        # Each wheel is built on a runner of its own platform, so that it can be tested there.
         include:
           - {platform: linux-x86_64, runner: ubuntu-24.04, target: x86_64-unknown-linux-gnu}
           - {platform: linux-arm64, runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-gnu}
@@ -128,7 +128,7 @@ jobs:
     needs: [sdist, wheel]
     runs-on: ubuntu-latest
     timeout-minutes: 15
-    # Its rules say who has to agree, and for which tags.
+    # The environment's protection rules set the required approvals and the allowed tags.
     environment: pypi
     permissions:
       id-token: write # the index trusts this workflow: no password is kept

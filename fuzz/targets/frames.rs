@@ -1,4 +1,4 @@
-//! Whatever comes behind the handshake: a frame's header and every kind of body.
+//! Fuzzes the frames that follow the handshake: the header and every kind of body.
 
 #![no_main]
 
@@ -13,7 +13,7 @@ use libfuzzer_sys::fuzz_target;
 
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// A body behind a checksum that fits, which chance does not find; it is tried as it came as well.
+/// Prepends the correct checksum, which the fuzzer would not find by chance. The unchanged body is tried as well.
 fn checksummed(body: &[u8]) -> Vec<u8> {
     let mut checked = crc32fast::hash(body).to_le_bytes().to_vec();
     checked.extend(body);
@@ -28,7 +28,7 @@ fuzz_target!(|bytes: &[u8]| {
         FrameKind::Raft => {
             let Ok((messages, weight)) = wire::decode_raft(body, BODY_BYTES_MAX) else { return };
             assert!(weight <= BODY_BYTES_MAX);
-            // What was understood is understood again.
+            // Encoding and decoding again must give the same messages.
             let mut again = Vec::new();
             for message in &messages {
                 wire::put_message(&mut again, message, wire::size_of_message(message));

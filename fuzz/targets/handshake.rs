@@ -1,4 +1,4 @@
-//! The first frames of an unauthenticated dialer: offers, refusals, and the report on forming the cluster inside them.
+//! Fuzzes the first frames of an unauthenticated dialer: refusals, and offers with their report on cluster formation.
 
 #![no_main]
 
@@ -10,7 +10,7 @@ use aioraft::transport::wire::{FrameKind, Header, HANDSHAKE_BYTES_MAX, HANDSHAKE
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
-    // The front is read alone, before there is a body.
+    // A node decodes the header alone, before the body has arrived.
     let _ = Header::decode(&bytes[..bytes.len().min(HEADER_LEN)], HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX);
     if let Ok(refusal) = decode_refusal(bytes) {
         assert!(!refusal.reason.chars().any(char::is_control));

@@ -1,4 +1,4 @@
-//! Whatever a disk gives back: the records in the log, the tail guard, the newest file's batches, the node's record.
+//! Fuzzes the parsers of data on the disk: log records, the guard file, the newest file's batches, the node's record.
 
 #![no_main]
 

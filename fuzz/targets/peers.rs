@@ -1,7 +1,7 @@
-//! Whatever peers that passed the handshake may send, in any order, to a node that also does its own work.
+//! Fuzzes the engine with arbitrary messages from admitted peers, in any order, mixed with the node's own work.
 //!
-//! They may lie about everything: what is looked for is a panic of the engine, and a leader or a commit index that a
-//! majority of liars did not have to be believed in is not.
+//! The peers may lie about everything, so this looks only for panics. A wrong leader or commit index is not a
+//! failure: Raft does not tolerate peers that lie.
 
 #![no_main]
 
@@ -31,11 +31,11 @@ struct Fields {
     reject_hint: u8,
     context: Vec<u8>,
     entries: Vec<(u8, u8, Vec<u8>)>,
-    /// What the entries are, and what those that change the members ask for.
+    /// The type of all entries. `changes` is the content of those that change the members.
     entry_type: u8,
     changes: Vec<(u8, u8)>,
     is_explicit: bool,
-    /// Entries stand where and in the term in which an honest leader would have put them.
+    /// Whether the entries have the indexes and the term that a correct leader would give them.
     is_consistent: bool,
     priority: i8,
 }
@@ -75,7 +75,7 @@ fn changes(fields: &[(u8, u8)]) -> Vec<Change> {
     fields.iter().map(change).collect()
 }
 
-/// An entry that changes the members, as raft-rs counts votes by it: what it says there and what it asks for may differ.
+/// Encodes a membership change. The `ConfChangeV2` that raft-rs applies may differ from the command in its context.
 fn conf_change(fields: &[(u8, u8)], term: u64, is_explicit: bool) -> Vec<u8> {
     if fields.is_empty() {
         return Vec::new();
@@ -217,7 +217,7 @@ fuzz_target!(|steps: Vec<Step>| {
                 Ok(Some(HandOut::Capture(marker))) => capture = Some(marker),
                 Ok(Some(HandOut::Restore(name))) => engine.handle_application_applied(name.index),
                 Ok(None) => {}
-                Err(_) => return, // it stops and says why
+                Err(_) => return, // the engine stops with an error, which is allowed
             },
             Step::Route(peer) => engine.handle_route(u64::from(peer % 4)),
             Step::Lost(peer) => engine.handle_route_lost(u64::from(peer % 4)),
@@ -255,7 +255,7 @@ fuzz_target!(|steps: Vec<Step>| {
                 Effect::Persist(persist) => Some(persist),
                 _ => None,
             })),
-            Err(_) => return, // it stops and says why
+            Err(_) => return, // the engine stops with an error, which is allowed
         }
     }
 });

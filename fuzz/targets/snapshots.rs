@@ -1,4 +1,4 @@
-//! Whatever stands in a snapshot's file, or is sent as one, in any slices.
+//! Fuzzes the reading and receiving of a snapshot file, in slices of any length.
 
 #![no_main]
 

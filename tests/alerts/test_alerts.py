@@ -25,7 +25,7 @@ DEADLINE_S = 90.0
 PROGRAM = pathlib.Path(__file__).with_name("watched_node.py")
 RULES = (ROOT / "examples/prometheus/aioraft.yaml").read_text()
 RULES = re.sub(r"\[\d+[mh]\]", "[5s]", re.sub(r"for: \w+", "for: 1s", RULES))
-"""As in the example, but for the time that passes before an alert."""
+"""The example's rules, with shorter delays before an alert fires."""
 CONFIGURATION = """\
 global: {scrape_interval: 500ms, scrape_timeout: 400ms, evaluation_interval: 500ms}
 rule_files: [rules.yaml]
@@ -36,7 +36,7 @@ scrape_configs:
 
 
 class Prometheus:
-    """The server, and what it says over HTTP."""
+    """A client of Prometheus' HTTP API."""
 
     def __init__(self, address: str) -> None:
         self._url = f"http://{address}/api/v1"
@@ -106,7 +106,7 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
             return [one["value"][1] for one in found] == ["9"]
 
         prometheus.wait("all nodes to be well", are_well)
-        time.sleep(10)  # as long as any of them takes to fire
+        time.sleep(10)  # long enough for any alert to fire
         ours = {
             "RaftNodeIsLost",
             "RaftNodeStandsStill",

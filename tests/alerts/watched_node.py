@@ -1,4 +1,7 @@
-"""A replica that Prometheus watches: python watched_node.py ID MEMBERS METRICS_PORT FOLDER. Lines on standard input break it."""
+"""A replica that Prometheus watches: python watched_node.py ID MEMBERS METRICS_PORT FOLDER.
+
+Lines on standard input inject faults.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ class Volume(NamedTuple):
 
 
 class Faulty(aioraft.StateMachine[int]):
-    """Adds numbers. Another state machine than the other nodes', once `factor` says so."""
+    """Adds numbers. Changing `factor` makes it diverge from the other replicas."""
 
     factor = 1
 

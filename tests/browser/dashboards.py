@@ -24,12 +24,12 @@ OpenPage: TypeAlias = Callable[..., Page]
 
 PROGRAM = pathlib.Path(__file__).with_name("shown_node.py")
 CHROMIUM_VARIABLE = "CHROMIUM"
-# Nothing but what the page asks for: no updates, no accounts, no first run.
+# Turn off Chromium's own traffic: updates, accounts and first-run setup.
 QUIET = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"]
 
 
 class Cluster:
-    """Three processes; whoever reads their dashboards sees what the test does to them."""
+    """Three node processes, each with a dashboard."""
 
     def __init__(self, folder: pathlib.Path, members: dict[int, str], urls: dict[int, str]) -> None:
         self.members = members
@@ -38,11 +38,11 @@ class Cluster:
         self._processes = {number: self._begin(number) for number in members}
 
     def page(self, number: int) -> str:
-        """Where a node's dashboard is."""
+        """Return the URL of a node's dashboard."""
         return f"{self.urls[number]}/raft/"
 
     def leader(self) -> int:
-        """Wait until one that runs knows that one that runs leads."""
+        """Wait until a running node reports a leader that is running too, and return that leader."""
         deadline = time.monotonic() + DEADLINE_S
         while time.monotonic() < deadline:
             for number, process in self._processes.items():
@@ -76,7 +76,7 @@ class Cluster:
 
 @pytest.fixture
 def hosts() -> dict[int, str]:
-    """Where the dashboards are, by node; a test may replace it."""
+    """The host of each node's dashboard. A test may override this fixture."""
     return dict.fromkeys((1, 2, 3), "127.0.0.1")
 
 
@@ -100,7 +100,7 @@ def browser() -> Iterator[Browser]:
         f"there is no Chromium on PATH: install it, or say where it is with {CHROMIUM_VARIABLE}="
     )
     with sync_playwright() as playwright:
-        # Root cannot have Chromium's sandbox.
+        # Chromium's sandbox does not work as root.
         running = playwright.chromium.launch(executable_path=chromium, chromium_sandbox=os.geteuid() != 0, args=QUIET)
         yield running
         running.close()
@@ -108,7 +108,7 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def open_page(browser: Browser) -> Iterator[OpenPage]:
-    """Open pages, in contexts with the given settings; their scripts must not fail."""
+    """Yield a function that opens a page with the given context settings. A script error fails the test."""
     errors: list[str] = []
     with contextlib.ExitStack() as stack:
 

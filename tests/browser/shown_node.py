@@ -21,7 +21,7 @@ ZONES = ("north", "south", "west")
 
 
 class Cart(aioraft.StateMachine[int]):
-    """Counts what was put into it."""
+    """Counts the applied commands."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -74,7 +74,7 @@ def main() -> None:
 
 
 async def again(work: Callable[[], Awaitable[None]]) -> None:
-    """Go on when there is a leader again; that there is none is what is shown."""
+    """Repeat `work` forever. Ignore Raft errors: tests cause them on purpose by killing nodes."""
     while True:
         with contextlib.suppress(aioraft.RaftError):
             await work()

@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 pytest_plugins = ["dashboards"]
 
 NOTICED_MS = 2_000
-"""How soon the page shows that something has changed."""
+"""The page must show a change within this time."""
 DEADLINE_MS = DEADLINE_S * 1000
 HEALTHY = "#nodes .health.well"
 NAMES = {1: "orders-a", 2: "orders-b", 3: "orders-c"}
-"""As `shown_node.py` gives them."""
+"""The node names that `shown_node.py` sets."""
 PAPER = "getComputedStyle(document.documentElement).backgroundColor"
 
 
@@ -55,13 +55,13 @@ def test_it_tells_within_two_seconds_that_the_leader_is_killed_and_goes_on_witho
     expect(page.locator("#leaderships tbody tr").first).to_contain_text(NAMES[second])
     expect(page.locator("#icon")).to_have_attribute("href", "icon-late.svg")
 
-    cluster.kill(own)  # which has served the page
+    cluster.kill(own)  # the node that served the page
     served = f"{NAMES[own]} (node {own}), which served this page, has not answered"
     expect(detail).to_contain_text(served, timeout=NOTICED_MS)
     expect(headline).to_have_text("No writes: 1 of 3 voters up", timeout=DEADLINE_MS)
     expect(page.locator("#icon")).to_have_attribute("href", "icon-bad.svg")
 
-    # Whoever comes only now is served by a node without a quorum, and sees the same, and what was before.
+    # A page opened now is served by a node without a quorum. It shows the same state, and the earlier leaders.
     late = open_page(cluster.page(last))
     expect(late.locator(".headline")).to_have_text("No writes: 1 of 3 voters up", timeout=DEADLINE_MS)
     expect(late.locator("#leaderships tbody tr")).to_have_count(2)
@@ -96,7 +96,7 @@ def test_locks_and_clients_are_found_among_many(cluster: Cluster, open_page: Ope
         aioraft.sync.connect(list(cluster.members.values()), cluster="orders") as client,
         contextlib.ExitStack() as held,
     ):
-        for number in range(120):  # more than the events tell of
+        for number in range(120):  # more locks than the event stream lists
             held.enter_context(client.lock(f"many/{number:03}", note="stock-taking"))
         expect(page.locator("#locks-total")).to_have_text("122", timeout=DEADLINE_MS)
         expect(page.locator("#locks tbody tr")).to_have_count(100, timeout=DEADLINE_MS)
@@ -120,7 +120,7 @@ def test_groups_are_listed_once_there_are_some(cluster: Cluster, open_page: Open
     rows = page.locator("#groups tbody tr")
     expect(page.locator("#groups .total")).to_have_text("3", timeout=DEADLINE_MS)
     expect(rows.first).to_contain_text("bob", timeout=DEADLINE_MS)  # the busiest
-    for row in rows.all():  # each is on one node, which leads it
+    for row in rows.all():  # each group has one replica, which is its leader
         expect(row).to_contain_text("orders-", timeout=DEADLINE_MS)
     page.locator("#groups").get_by_text("By name").click()
     expect(rows.first).to_contain_text("<b>eve", timeout=DEADLINE_MS)
@@ -130,7 +130,7 @@ def test_groups_are_listed_once_there_are_some(cluster: Cluster, open_page: Open
 
 
 def test_hidden_tabs_leave_connections_to_others(cluster: Cluster, open_page: OpenPage) -> None:
-    """A browser has six to one address, and a stream of events keeps its own."""
+    """A browser opens at most six connections to one address, and each event stream occupies one."""
     first = open_page(cluster.page(1))
     for _ in range(7):
         expect(first.locator(HEALTHY)).to_have_count(3, timeout=DEADLINE_MS)
@@ -141,7 +141,7 @@ def test_hidden_tabs_leave_connections_to_others(cluster: Cluster, open_page: Op
     expect(first.locator(HEALTHY)).to_have_count(3, timeout=DEADLINE_MS)
     cluster.kill(2)
     cluster.kill(3)
-    # It goes on to look, for its title.
+    # A hidden tab still updates its title.
     expect(last).to_have_title(re.compile("^No writes"), timeout=DEADLINE_MS)
 
 
@@ -174,7 +174,7 @@ def test_a_change_under_way_is_said(cluster: Cluster, open_page: OpenPage) -> No
 def test_nothing_moves_that_has_not_changed(cluster: Cluster, open_page: OpenPage) -> None:
     page = open_page(cluster.page(1))
     expect(page.locator("#locks tbody tr")).to_have_count(2, timeout=DEADLINE_MS)
-    # The locks of a killed node leave the table, which moves what is below it. So a node leads that has none.
+    # The locks of a killed node leave the table, which shifts the layout. So choose a leader that holds no lock.
     held = page.locator("#locks tbody").inner_text()
     leader = next(number for number, name in NAMES.items() if name not in held)
     node = ",".join(cluster.members.values())
@@ -189,7 +189,7 @@ def test_nothing_moves_that_has_not_changed(cluster: Cluster, open_page: OpenPag
     expect(page.locator(HEALTHY)).to_have_count(3, timeout=DEADLINE_MS)
     cluster.kill(leader)
     expect(page.locator(".detail")).to_contain_text(f"(node {cluster.leader()}) leads", timeout=DEADLINE_MS)
-    page.wait_for_timeout(1_000)  # whatever would still come
+    page.wait_for_timeout(1_000)  # wait for late layout shifts
     shifts: list[Any] = page.evaluate("shifts")
     assert shifts == []
 
@@ -209,7 +209,7 @@ def test_colours_follow_the_system_unless_chosen(cluster: Cluster, open_page: Op
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_every_text_can_be_read(cluster: Cluster, open_page: OpenPage, scheme: str) -> None:
-    """WCAG 2.2, AA: a contrast of 4.5 to 1 for all text, also where something is wrong."""
+    """WCAG 2.2, AA: a contrast of 4.5 to 1 for all text, also when the page shows a failure."""
     page = open_page(cluster.page(1), color_scheme=scheme)
     expect(page.locator(HEALTHY)).to_have_count(3, timeout=DEADLINE_MS)
     assert page.evaluate(FAINT_TEXTS) == []
@@ -249,4 +249,4 @@ FAINT_TEXTS = """() => {
   }
   return [...found];
 }"""
-"""The texts whose contrast to what is behind them is too small."""
+"""A script that returns the texts with too little contrast to their background."""

@@ -19,15 +19,15 @@ pytest_plugins = ["dashboards"]
 
 DOCS = pathlib.Path(__file__).parents[2] / "docs"
 PICTURES = {"dashboard": (1120, "light"), "dashboard-dark": (1120, "dark"), "dashboard-narrow": (390, "light")}
-"""Their widths in CSS pixels, and their colours."""
+"""Each picture's width in CSS pixels, and its colour scheme."""
 PART_OF_THE_HISTORY_MS = 28_000
-"""Before and after the leader is lost; the plots show a minute."""
+"""The time to wait before the leader is killed, and again afterwards. The plots show one minute."""
 BYTES_MAX = 400_000
 
 
 @pytest.mark.timeout(200)
 def test_the_pictures(cluster: Cluster, open_page: OpenPage) -> None:
-    # Opened at once: a browser that starts takes the nodes' time, and the plots would show it.
+    # Open all pages first: opening one takes CPU time from the nodes, and the plots would show that.
     pages = {
         name: open_page(
             cluster.page(1), viewport={"width": width, "height": 800}, color_scheme=scheme, device_scale_factor=2

@@ -1,5 +1,5 @@
-"""Those who call in the processes of `chaos.py`, at a node or as clients of one: they write down what they ask for and
-what they are told.
+"""The tasks that make calls in the processes of `chaos.py`, through a node or a client. They record each call and its
+result.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ from objects import NOTHING, encode, kind
 from schedule import LOCK_TTL_S
 
 Action: TypeAlias = list[Any]
-"""What to do, and with which numbers: as a history has it."""
+"""An operation and its arguments, as written in a history."""
 GENERATION_NS = 2_000_000_000
-"""The objects change so often: histories stay short enough to be judged."""
+"""The callers switch to new objects at this interval, so that each object's history stays short enough to check."""
 OBJECTS = 12
-"""That are in use at the same time."""
+"""The number of objects in use at the same time."""
 PAUSE_S = 0.01
-"""Between two calls of one caller, on average."""
+"""The average pause between two calls of one caller."""
 PROBE_S = 20.0
 LOCKS = {"brief": 1, "long": 200}
-"""And how many steps a body takes under each, at most: one changes hands often, one is held when its node is hit."""
+"""The most steps of work under each lock. "brief" changes its holder often; "long" is held when a fault occurs."""
 STEP_S = 0.02
 TICK_S = 1.0
 
 
 class Callers(Program):
-    """They call without pause, whatever happens to the node or client that they call at."""
+    """Tasks that keep making calls, whatever happens to their node or client."""
 
     def __init__(self, node: aioraft.Calls[int], incarnation: str, seed: str) -> None:
         super().__init__(node, incarnation, seed)
@@ -45,7 +45,7 @@ class Callers(Program):
         self._skills |= {"probe": self._probe}
 
     async def _start_load(self, in_flight: int, history: str = "", notes: str = "", breaks: str = "") -> None:
-        """Begin; `breaks` names what the callers are to do wrong, and get caught at."""
+        """Start the callers. `breaks` names a deliberate mistake for them to make, which the checks must find."""
         self._notes = Notes(pathlib.Path(notes))
         self._history = Recorder(pathlib.Path(history))
         self._breaks = breaks
@@ -66,7 +66,7 @@ class Callers(Program):
             await asyncio.sleep(self._random.uniform(0, 2 * PAUSE_S))
 
     async def _call_somehow(self) -> bool:
-        """Do something to an object, and wait for a while; False when no more calls are taken."""
+        """Make a random call with a random timeout. Return False once the node or client has stopped."""
         key = clocks.now_ns() // GENERATION_NS * OBJECTS + self._random.randrange(OBJECTS)
         patience_s = self._random.uniform(0.001, self._random.choice((0.02, 1.0, 1.0, 4.0, 4.0, 15.0)))
         leaves_after_s = patience_s / 2 if self._random.random() < 0.05 else None
@@ -81,7 +81,7 @@ class Callers(Program):
     def _choose(self, key: int) -> Action:
         if self._random.random() < 1 / 3:
             return ["read"]
-        # Values are told apart by the call that wrote them.
+        # Each call writes a unique value.
         process, start = map(int, self._incarnation.split("."))
         value = (start * 1000 + process) * 10_000_000 + self._history.calls
         match kind(key), self._random.randrange(3):
@@ -97,7 +97,7 @@ class Callers(Program):
                 return ["push", value]
 
     async def _call(self, key: int, action: Action, patience_s: float, leaves_after_s: float | None = None) -> None:
-        """Make one call, and write it down; raises what it raises."""
+        """Make one call and record it. Its exception is recorded and raised again."""
         call = self._history.begin(key, action)
         try:
             async with asyncio.timeout(leaves_after_s):
@@ -131,7 +131,7 @@ class Callers(Program):
     # Locks and ticks
 
     async def _hold(self, name: str) -> None:
-        """Work under a lock again and again, until no more calls are taken."""
+        """Work under a lock repeatedly, until the node or client stops."""
         with contextlib.suppress(aioraft.NodeClosedError, aioraft.FatalError):
             while True:
                 with contextlib.suppress(aioraft.LockLostError):
@@ -144,7 +144,7 @@ class Callers(Program):
                             self._notes.ends(grant)
 
     async def _tick(self) -> None:
-        """Claim what ticks fall to this process."""
+        """Claim and record the timer's ticks that this process gets."""
         with contextlib.suppress(aioraft.NodeClosedError, aioraft.FatalError):
             async for tick in self._node.every(TICK_S, name="tick", ttl=LOCK_TTL_S):
                 async with tick:
@@ -162,7 +162,7 @@ class Callers(Program):
 
 
 def how(error: aioraft.RaftError) -> Literal["applied", "refused", "unknown"]:
-    """Name the end of a call that raised this; a read that failed has changed nothing."""
+    """Return the history's outcome for a call that raised `error`. A failed read counts as refused."""
     match error.outcome:
         case None | aioraft.Outcome.NOT_COMMITTED:
             return "refused"
@@ -173,6 +173,6 @@ def how(error: aioraft.RaftError) -> Literal["applied", "refused", "unknown"]:
 
 
 def live_apart(number: int, seed: str) -> None:
-    """Give this process a host and a clock of its own. No other thread may run yet."""
+    """Give this process its own IP address and a drifting clock. Call it before any other thread starts."""
     network.live_at(number)
     clocks.drift(ahead=random.Random(f"clock {seed}").random() < 0.5)

@@ -2,10 +2,10 @@
 
     make chaos SECONDS=600 NODES=3 SEED=...
 
-The judge is that of the simulated world (`src/sim/history.rs`). Ends with status 1 if it objects, or if it cannot
-decide too often; if the cluster does not recover, or its replicas differ; if a call was lost, applied twice, or applied
-though it was refused; if a call did not end, or a process left a traceback; if two worked under one lock at once, or
-claimed one tick.
+The histories go to the simulator's linearizability checker (the judge, `src/sim/history.rs`). The exit status is 1 if
+the judge finds a violation, or is undecided too often; if the cluster does not recover, or its replicas differ; if a
+call was lost, applied twice, or applied though it was refused; if a call did not end, or a process left a traceback; or
+if two processes worked under one lock at once, or claimed the same tick.
 """
 
 from __future__ import annotations
@@ -40,22 +40,22 @@ from schedule import Fault, draw, draw_changes, draw_client_faults, draw_renewal
 from verdict import agree, answered, check_calls  # noqa: E402
 
 CLIENTS = 2
-"""Processes that are no replicas."""
+"""The number of client processes."""
 ELECTION_TIMEOUT_S = 0.5
 RECOVERY_S = 30.0
 ANSWERED_PER_S_MIN = 5
-"""To all callers together: a run in which nothing succeeds shows nothing."""
+"""The lowest accepted rate of answered calls, over all callers: a run in which nothing succeeds proves nothing."""
 ANSWERED_TO_CLIENTS_PER_S_MIN = 1
 SETTINGS = {
     "election_timeout": ELECTION_TIMEOUT_S,
     "heartbeat_interval": ELECTION_TIMEOUT_S / 10,
-    "entry_cache_bytes": 64 * 1024,  # so that who lags behind is sent what is on the disk
+    "entry_cache_bytes": 64 * 1024,  # so that entries for a lagging follower are read from disk
     "max_unapplied_bytes": 64 * 1024,
-    "snapshot_entries": 300,  # one in a few seconds, and so short a trail that who was away is sent one
+    "snapshot_entries": 300,  # a snapshot every few seconds; with the short trail, a node that was down needs one
     "snapshot_trail": 20,
 }
 EXPIRED = "this client's session has expired"
-"""What a client logs whose session has ended, since it was cut off for so long."""
+"""A client logs this when it was cut off for so long that its session ended."""
 JUDGE = TESTS.parent / "target/release/examples/sim"
 
 
@@ -72,7 +72,7 @@ class Run:
         self._problems: list[str] = []
 
     async def run(self) -> list[str]:
-        """Return what is wrong."""
+        """Run the schedule and the checks, and return the problems found."""
         options = self._options
         schedule = draw(options.seed, options.seconds, options.nodes, ELECTION_TIMEOUT_S)
         changes = [] if options.static else draw_changes(options.seed, options.seconds, options.nodes)
@@ -129,7 +129,7 @@ class Run:
                 await carrying.close()
 
     async def _disturb(self, cluster: Cluster, faults: Faults, schedule: list[Fault]) -> None:
-        """Bring all faults, and print a line a minute."""
+        """Inject all faults, and print a line every minute."""
         began = time.monotonic()
         bringing = asyncio.create_task(faults.bring(schedule))
         next_line_s = 60.0
@@ -147,7 +147,7 @@ class Run:
             await asyncio.wait([bringing])
 
     async def _recover(self, cluster: Cluster) -> list[dict[str, Any]]:
-        """All faults are over: every process answers, within a deadline, and all come to the same state."""
+        """After the last fault, every process must answer within a deadline, and all replicas must converge."""
         began = time.monotonic()
         try:
             async with asyncio.timeout(RECOVERY_S):
@@ -156,7 +156,7 @@ class Run:
                 say(f"chaos: recovered {time.monotonic() - began:.1f} s after the last fault")
                 await cluster.ask(cluster.seats, "stop")
                 while not agree(reports := await cluster.ask(cluster.all, "report")):
-                    pass  # what was under way when its caller left is still being applied
+                    pass  # commands of abandoned calls are still being applied
         except TimeoutError:
             raise AssertionError(f"the cluster has not recovered {RECOVERY_S:g} s after the last fault") from None
         return reports

@@ -1,4 +1,4 @@
-"""A process of `chaos.py` that is no replica, and those who call in it. It speaks the language of `counting_node.py`."""
+"""A client process of `chaos.py`, with its callers. It is controlled with the protocol of `counting_node.py`."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from callers import Callers, live_apart  # noqa: E402
 from counting_node import configured, given, read_questions  # noqa: E402
 
 SESSION_TTL_S = 5.0
-"""The shortest there is: it may end while the client is cut off."""
+"""The shortest allowed, so that the session can expire while the client is cut off."""
 
 
 async def main(*, members: dict[int, str], incarnation: str, seed: str, **settings: Any) -> None:
-    """Use the cluster of these members."""
+    """Connect to these members, and run the callers."""
     questions = await read_questions()
     async with aioraft.connect(members.values(), session_ttl=SESSION_TTL_S, config=configured(**settings)) as client:
         await Callers(client, incarnation, seed).serve(questions)
@@ -28,5 +28,5 @@ async def main(*, members: dict[int, str], incarnation: str, seed: str, **settin
 if __name__ == "__main__":
     settings = given()
     live_apart(settings.pop("number"), settings["seed"])
-    del settings["data_dir"]  # it keeps nothing
+    del settings["data_dir"]  # a client stores nothing
     asyncio.run(main(**settings))

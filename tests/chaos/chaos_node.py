@@ -1,4 +1,4 @@
-"""One replica of `chaos.py`, and those who call at it. It speaks the language of `counting_node.py`."""
+"""A replica process of `chaos.py`, with its callers. It is controlled with the protocol of `counting_node.py`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from objects import Objects  # noqa: E402
 
 
 class Served(Callers):
-    """Changes the members as well."""
+    """The callers in a node's process, which can also change the members."""
 
     _node: aioraft.Node[int]
 

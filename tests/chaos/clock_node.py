@@ -1,4 +1,4 @@
-"""One replica of `test_clocks.py`; the clocks of node 1 are slow. It speaks the language of `counting_node.py`."""
+"""A replica of `test_clocks.py`, controlled with the protocol of `counting_node.py`. The clocks of node 1 are slow."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ LOCK_TTL_S = 1.0
 
 
 class Stamps(Counts):
-    """Returns when the leader has stamped a command."""
+    """Returns the timestamp that the leader gave each command."""
 
     def apply(self, entry: aioraft.Entry) -> int:
         return entry.timestamp_ns
 
 
 class Holder(Replica):
-    """Holds one lock for as long as it can, and works when it is told to."""
+    """Holds one lock for as long as it can, and records a step of work on request."""
 
     def __init__(self, node: aioraft.Node[int], machine: Counts, incarnation: str, seed: str) -> None:
         super().__init__(node, machine, incarnation, seed)
         self._skills |= {"clocks": self._read_clocks, "hold": self._hold, "work": self._work_once}
 
     async def _read_clocks(self) -> list[int]:
-        """Return the time by Python's clocks and by the core's, between two readings of the true one."""
+        """Return the time by Python's clocks and by the core's, between two readings of the clock without drift."""
         before = clocks.now_ns()
         python = [time.monotonic_ns(), time.clock_gettime_ns(time.CLOCK_BOOTTIME)]
         return [before, *python, await self._node.propose(b""), clocks.now_ns()]

@@ -1,4 +1,4 @@
-"""Clocks that drift: what stands beside `clock_shim.c`."""
+"""Makes the clocks of a process drift: the Python side of `clock_shim.c`."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ import time
 from disks import compile_shim
 
 DRIFT = 0.002
-"""The share that a clock may gain or lose: all that locks allow for (docs/coordination.md)."""
+"""The fraction that a clock may gain or lose: the most that locks tolerate (docs/coordination.md)."""
 VARIABLE = "AIORAFT_TEST_CLOCKS"
 
 
 _shim: ctypes.CDLL | None = None
-"""In a process whose clocks drift."""
+"""Set in a process whose clocks drift."""
 
 
 def prepare(folder: pathlib.Path, share: float = DRIFT, *, slewed: bool = False) -> str:
-    """Return what `VARIABLE` is to say to processes that will `drift` by this share, as if an NTP client `slewed` them."""
+    """Return the value of `VARIABLE` that makes `drift` use this fraction. `slewed` imitates an NTP client."""
     return f"{share} {int(slewed)} {compile_shim('clock_shim', folder)}"
 
 
 def drift(*, ahead: bool) -> None:
-    """Let the clocks of this process run fast, or slow, from now on. No other thread may run yet.
+    """Make the clocks of this process run fast, or slow, from now on. Call it before any other thread starts.
 
-    A kernel that lets nobody change the code that it maps into processes leaves them true, which this says.
+    If the kernel forbids patching the code that it maps into processes, this prints a warning and changes nothing.
     """
     global _shim
     share, slewed, library = os.environ[VARIABLE].split(maxsplit=2)

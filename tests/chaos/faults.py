@@ -1,4 +1,4 @@
-"""Brings the faults of a schedule over processes, disks and network; each is gone again when its time is over."""
+"""Injects the faults of a schedule into processes, disks and the network, and ends each after its duration."""
 
 from __future__ import annotations
 
@@ -20,15 +20,18 @@ from schedule import LEADER, Fault
 
 CLIENT = pathlib.Path(__file__).with_name("chaos_client.py")
 CALLERS = 6
-"""In each process."""
+"""The number of callers in each process."""
 PATIENCE_S = 5.0
-"""For a change of the members, until somebody else is asked for it."""
+"""The timeout of a membership change. After it, the next node is asked."""
 HEARD_S = 30.0
-"""In which a removed node must hear of it; no network fault lasts so long."""
+"""A removed node must learn of its removal within this time. No network fault lasts so long."""
 
 
 class Cluster(Processes):
-    """The processes by their seats, and the histories that those write who call in them: one file for each start."""
+    """The processes of a run, and the history files of their callers: one file for each start of a process.
+
+    A seat is a position in the cluster. A node that replaces another one takes over its seat.
+    """
 
     program = pathlib.Path(__file__).with_name("chaos_node.py")
     deadline_s = 60.0  # a restart applies the whole log again, on a machine that may be busy
@@ -47,7 +50,7 @@ class Cluster(Processes):
         notes: pathlib.Path,
         breaks: str,
     ) -> None:
-        """The first of those at the `doors` take the seats; clients know all doors, as they would know lasting names."""
+        """`doors` are the nodes' proxy addresses. The first `seats` nodes are members; clients know all addresses."""
         super().__init__(folder, {}, seed, settings)
         self._folder = folder
         self._doors = doors
@@ -58,23 +61,23 @@ class Cluster(Processes):
         own = settings | {"tls": certificates.of_client()}
         self.clients = [Process(self, number, doors, folder, own, CLIENT) for number in clients]
         self.gone: list[Process] = []
-        """Whose seats others have taken."""
+        """Nodes that have been replaced."""
         self.coming: list[Process] = []
-        """Who may have no seat yet."""
+        """New nodes that have no seat yet."""
         self._numbers = itertools.count(seats + 1)
         self.histories = histories
         self.notes = notes
         self.killed: set[str] = set()
-        """Incarnations whose last calls may have no end."""
+        """Killed incarnations (starts of a process). Their last calls may have no recorded end."""
         self._breaks = breaks
 
     @property
     def seats(self) -> list[Process]:
-        """Those of the nodes, and behind them those of the clients."""
+        """The nodes' processes, followed by the clients'."""
         return self.all + self.clients
 
     async def begin(self, processes: Iterable[Process]) -> None:
-        """Start processes, and those who call in them, whatever state the cluster is in."""
+        """Start processes and their callers, whatever state the cluster is in."""
 
         async def begin_one(process: Process) -> None:
             await process.start()
@@ -83,7 +86,7 @@ class Cluster(Processes):
         await asyncio.gather(*map(begin_one, processes))
 
     async def load(self, process: Process) -> None:
-        """Start the callers of one that runs."""
+        """Start the callers of a running process."""
         history, notes = (str(folder / process.incarnation) for folder in (self.histories, self.notes))
         await process.ask("load", in_flight=CALLERS, history=history, notes=notes, breaks=self._breaks)
 
@@ -92,14 +95,14 @@ class Cluster(Processes):
         process.send_kill()
 
     def newest_leader(self) -> Process | None:
-        """Return whom somebody said to lead in the highest term."""
+        """Return the leader of the highest term that a running node has reported."""
         newest = [process.leaderships[-1] for process in self.running if process.leaderships]
         leaders = {said.term: said.leader for said in newest if said.leader is not None}
         leader = leaders[max(leaders)] if leaders else None
         return next((process for process in self.all if process.number == leader), None)
 
     def newcomer(self) -> Process:
-        """Return a node that is to become a member: it knows those that are, and itself."""
+        """Return a new node that is to become a member. It knows the current members and itself."""
         number = next(self._numbers)
         members = {known: self._doors[known] for known in (number, *(process.number for process in self.all))}
         self.coming.append(self._node(number, members))
@@ -119,7 +122,7 @@ class Cluster(Processes):
 
 
 class Faults:
-    """Brings them."""
+    """Injects the faults."""
 
     def __init__(self, cluster: Cluster, network: Network, disks: Disks, certificates: Certificates) -> None:
         self.happened: collections.Counter[str] = collections.Counter()
@@ -129,13 +132,13 @@ class Faults:
         self._certificates = certificates
         self._disk_faults: collections.defaultdict[int, list[str]] = collections.defaultdict(list)
         self._changing = [asyncio.Lock() for _ in cluster.seats]
-        """By seat: whoever ends a process starts it again before another ends it."""
+        """One lock for each seat. A fault holds it until it has restarted the process, so no other fault interferes."""
         self._changing_members = asyncio.Lock()
-        """One change of the members after the other: never more than one seat has no vote."""
+        """Allows one membership change at a time, so at most one seat has no vote."""
         self._frozen: set[int] = set()
 
     async def bring(self, schedule: Iterable[Fault]) -> None:
-        """Return when all of them are over."""
+        """Inject the faults on schedule, and return when all of them are over."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         async with asyncio.TaskGroup() as tasks:
@@ -203,7 +206,7 @@ class Faults:
             self._frozen -= numbers
 
     async def _block(self, fault: Fault) -> None:
-        """Hold the event loops; what runs beside them goes on, and answers for its node."""
+        """Block the victims' event loops. Their drivers keep running, and still answer their peers."""
         async with self._taken(fault.nodes) as victims:
             await asyncio.gather(*(victim.ask("block", seconds=fault.seconds) for victim in victims))
             self.happened[fault.kind] += len(victims)
@@ -224,8 +227,8 @@ class Faults:
                 with self._disk_fault(victim.number, f"sync {errno.EIO} 0 *"):
                     if await self._stopped(victim, fault.seconds):
                         self.happened["failed disk"] += 1
-                        await victim.end()  # in good order: status 0
-                    else:  # it had nothing to write
+                        await victim.end()  # a clean exit, with status 0
+                    else:  # the node had nothing to write
                         self._cluster.kill(victim)
                         await victim.killed()
                         self.happened["killed"] += 1
@@ -309,7 +312,7 @@ class Faults:
                 self.happened["demoted"] += 1
 
     async def _asked_until_done(self, about: Process, do: str, **arguments: Any) -> None:
-        """Ask one after the other; whoever is asked may be down, cut off or killed meanwhile."""
+        """Ask the other nodes in turn until one succeeds. Any of them may be down, cut off or killed meanwhile."""
         trouble = "nobody ran"
         try:
             async with asyncio.timeout(self._cluster.deadline_s):
@@ -328,7 +331,7 @@ class Faults:
             raise AssertionError(f"never done: {do} {arguments}; the last that was said of it: {trouble}") from None
 
     async def _gone(self, old: Process) -> None:
-        """It hears that it was removed, and its calls end."""
+        """Wait until a removed node has learned of its removal and stopped, then end its process."""
         assert await self._stopped(old, HEARD_S), f"node {old.number} has not heard in {HEARD_S:g} s of its removal"
         assert old.stopped is not None
         assert "was removed from its cluster" in old.stopped, old.stopped
@@ -338,7 +341,7 @@ class Faults:
         self._cluster.take_seat(old, new)
         await self._cluster.load(new)
 
-    # Who is hit
+    # Choosing victims
 
     def _in_seat(self, node: int) -> Process:
         return self._cluster.seats[node - 1]
@@ -349,7 +352,7 @@ class Faults:
 
     @contextlib.asynccontextmanager
     async def _taken(self, nodes: Iterable[int]) -> AsyncIterator[list[Process]]:
-        """Those of the nodes that nobody else is about to end or to start."""
+        """Lock and yield those of the nodes that no other fault has locked."""
         locks = {process: self._changing[self._cluster.seats.index(process)] for process in self._named(nodes)}
         free = {process: lock for process, lock in locks.items() if not lock.locked()}
         async with contextlib.AsyncExitStack() as stack:

@@ -1,4 +1,4 @@
-"""What clients asked for and what they were told, line by line; the format is documented in `src/sim/history.rs`."""
+"""Records the clients' calls and their results, line by line. The format is documented in `src/sim/history.rs`."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ End = Literal["ok", "applied", "refused", "unknown"]
 
 
 class Recorder:
-    """Writes the history of one process. Each line is in the kernel's hands, safe from SIGKILL, before the call goes on."""
+    """Writes the history of one process. Lines are not buffered, so SIGKILL loses none."""
 
     def __init__(self, path: pathlib.Path) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o644)
         self.calls = 0
 
     def begin(self, key: int, action: list[Any]) -> int:
-        """A client is about to call; returns the call's number."""
+        """Record that a call begins, and return its number."""
         call = self.calls
         self.calls += 1
-        # The clock is read before the call and behind its end.
+        # The clock is read before the call and after its end.
         self._write(call, "call", key, *action)
         return call
 
     def answer(self, call: int, answer: int) -> None:
-        """It was answered."""
+        """Record a call's answer."""
         self._write(call, "ok", answer)
 
     def end(self, call: int, how: Literal["applied", "refused", "unknown"]) -> None:
-        """It ended without an answer."""
+        """Record that a call ended without an answer."""
         self._write(call, how)
 
     def _write(self, call: int, what: str, *rest: Any) -> None:
@@ -44,7 +44,7 @@ class Recorder:
 
 @dataclasses.dataclass(slots=True)
 class Call:
-    """What became of one call."""
+    """The outcome of one call."""
 
     is_read: bool
     end: End | None = None

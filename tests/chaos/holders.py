@@ -1,7 +1,7 @@
-"""What processes did under locks and at ticks, line by line, and whether they took turns.
+"""Records what processes did under locks and at timer ticks, and checks that they excluded each other.
 
-A process that was frozen, or whose loop was blocked, may find that another one has its lock by now. All that this
-excuses is one step more: `Grant.lost` must say so by then, and the next `await` must end the body.
+A process that was frozen, or whose loop was blocked, may have lost its lock to another one. It is allowed one more
+step: `Grant.lost` must be true by then, and the next `await` must end the lock's body.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ from aioraft.coordination import Grant, Tick
 from clocks import now_ns
 
 Step: TypeAlias = tuple[int, int, str, bool]
-"""When (`now_ns`), under which token, by whom, and whether the lock was known to be lost."""
+"""A step of work: its time (`now_ns`), the fencing token, the process, and whether the lock was known to be lost."""
 
 HELD_PER_S_MIN = 0.5
 TICKS_PER_S_MIN = 0.05
-"""Both are low, since nobody has a lock while no majority runs, nor for its time to live when its holder was killed."""
+"""Both minimums are low: no lock is granted without a majority, or until a killed holder's lease has expired."""
 
 
 class Notes:
-    """Written by one process. Each line is in the kernel's hands, safe from SIGKILL, before the work goes on."""
+    """Records the work of one process. Lines are not buffered, so SIGKILL loses none."""
 
     def __init__(self, path: pathlib.Path) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o644)
 
     def works(self, grant: Grant) -> None:
-        """A body takes a step under its lock."""
+        """Record a step of work under a lock."""
         self._write_under("works", grant)
 
     def ends(self, grant: Grant) -> None:
-        """It ends."""
+        """Record the end of the work under a lock."""
         self._write_under("ends", grant)
 
     def ticks(self, tick: Tick) -> None:
@@ -44,7 +44,7 @@ class Notes:
         self._write("ticks", tick.scheduled, tick.token)
 
     def _write_under(self, what: str, grant: Grant) -> None:
-        now = now_ns()  # read first: if another process had the lock by then, `lost` must say so
+        now = now_ns()  # read first: if another process had the lock by then, `lost` must be true
         self._write(what, grant.name, grant.token, now, grant.lost)
 
     def _write(self, *words: Any) -> None:
@@ -55,9 +55,9 @@ class Notes:
 def check_holders(
     notes: pathlib.Path, seconds: float, clients: Container[int] = ()
 ) -> tuple[collections.Counter[str], list[str]]:
-    """Count what was done in so many seconds, and say what is wrong with it.
+    """Count the locks and ticks of a run of `seconds`, and return the counts with the problems found.
 
-    Each file of `notes` is of one process; `clients` are the numbers of those that are no nodes.
+    Each file in `notes` belongs to one process. `clients` are the numbers of the client processes.
     """
     counts = collections.Counter({"locks lost": 0})
     steps: collections.defaultdict[str, list[Step]] = collections.defaultdict(list)
@@ -89,7 +89,7 @@ def check_holders(
 
 
 def _out_of_turn(name: str, steps: list[Step]) -> list[str]:
-    """Whoever works has the greatest token so far, and nobody else has it."""
+    """Return the violations of this rule: a step uses the greatest token so far, and no two processes share one."""
     problems = []
     newest, holder = 0, ""
     excused: set[int] = set()

@@ -1,9 +1,9 @@
-"""The network between nodes, and between them and their clients: a proxy that carries everything, as long as and as fast as
-it is told to.
+"""A proxy that carries all traffic between nodes, and between clients and nodes. Tests can block or delay it.
 
-Every node is reached at a door of the proxy's. Each process dials from a host of its own (`live_at`), which says who
-knocks, also where all else is encrypted. What goes from one to another goes its way, whichever of the two has dialled. As
-in TCP, bytes arrive in order or the connection breaks; on a way that is held they wait. No privileges are needed.
+Each node is reached at its own listening socket of the proxy (a door). Each process dials from its own IP address
+(`live_at`), so the proxy can identify it even under TLS. A `Way` is one direction between two processes, whichever of
+them has dialled. As in TCP, bytes arrive in order or the connection breaks; on a blocked way they wait. No privileges
+are needed.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ FIRST_HOST = ipaddress.IPv4Address("127.1.0.0")
 
 
 def prepare(folder: pathlib.Path) -> str:
-    """Return the library that must be preloaded into a process that is to `live_at` a host."""
+    """Return the library that must be preloaded into a process that calls `live_at`."""
     return str(compile_shim("host_shim", folder))
 
 
@@ -34,12 +34,12 @@ def host_of(number: int) -> str:
 
 
 def live_at(number: int) -> None:
-    """From now on, whatever this process dials sees by its address who it is."""
+    """Make this process dial from its own IP address from now on."""
     os.environ["AIORAFT_TEST_HOST"] = host_of(number)
 
 
 class Way:
-    """From one node to another."""
+    """One direction of the traffic between two processes."""
 
     def __init__(self) -> None:
         self._holders = 0
@@ -53,7 +53,7 @@ class Way:
 
     @contextlib.contextmanager
     def held(self) -> Iterator[None]:
-        """Let nothing through meanwhile."""
+        """Block all traffic during the `with` block."""
         self._holders += 1
         self._open.clear()
         try:
@@ -65,7 +65,7 @@ class Way:
 
     @contextlib.contextmanager
     def delayed(self, seconds: float) -> Iterator[None]:
-        """Be slow meanwhile."""
+        """Delay all traffic during the `with` block."""
         self._delays_s.append(seconds)
         try:
             yield
@@ -73,7 +73,7 @@ class Way:
             self._delays_s.remove(seconds)
 
     async def passed(self) -> None:
-        """Wait as long as it takes to get through."""
+        """Wait for this way's delay, and until it is not blocked."""
         await asyncio.sleep(sum(self._delays_s))
         await self._open.wait()
 
@@ -82,7 +82,7 @@ class Network:
     """All doors and ways."""
 
     def __init__(self, listening: dict[int, str], chance: random.Random, clients: Iterable[int] = ()) -> None:
-        """Where each node listens, and the numbers of the clients."""
+        """`listening` has each node's real address, and `clients` the numbers of the clients."""
         self.ways = {way: Way() for way in itertools.permutations([*listening, *clients], 2)}
         self._listening = listening
         self._random = chance
@@ -90,7 +90,7 @@ class Network:
         self._carrying: dict[asyncio.Task[None], tuple[int, int]] = {}
 
     async def start(self) -> dict[int, str]:
-        """Open the doors; return where each node is reached."""
+        """Start listening, and return each node's proxy address."""
         members: dict[int, str] = {}
         for node in self._listening:
 
@@ -111,7 +111,7 @@ class Network:
         await asyncio.gather(*carrying, return_exceptions=True)
 
     def break_connections(self, ways: Iterable[tuple[int, int]]) -> None:
-        """End the connections that take these ways, some of them in the middle of what they carry."""
+        """Break the connections that use these ways, some of them in the middle of a chunk."""
         broken = set(ways)
         for task, (dialer, target) in self._carrying.items():
             if {(dialer, target), (target, dialer)} & broken:
@@ -127,7 +127,7 @@ class Network:
             with contextlib.suppress(OSError):
                 await self._connect(dialer, target, reader, writer)
         except asyncio.CancelledError:
-            pass  # it was broken; to the server that is no fault
+            pass  # broken on purpose: the server must not log an error
         finally:
             del self._carrying[task]
             writer.transport.abort()
@@ -136,7 +136,7 @@ class Network:
         self, dialer: int, target: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         there, back = self.ways[dialer, target], self.ways[target, dialer]
-        # A connection needs both ways. Who has given up meanwhile is heard all the same, and late.
+        # Connecting needs both directions. If the dialer gives up meanwhile, its bytes still arrive, late.
         await there.passed()
         await back.passed()
         host, port = self._listening[target].rsplit(":", 1)
@@ -144,7 +144,7 @@ class Network:
         pumps = [self._pump(there, reader, there_writer), self._pump(back, there_reader, writer)]
         tasks = [asyncio.create_task(pump) for pump in pumps]
         try:
-            # One end is the end of both: the nodes never close half a connection.
+            # When one direction ends, end both: nodes never half-close a connection.
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
             for task in tasks:

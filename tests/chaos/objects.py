@@ -1,6 +1,6 @@
 """The replicated objects of `chaos_node.py`: registers, counters and queues.
 
-What is right for them is not said here but by the judge (`src/sim/objects.rs`), who has never seen this file.
+Their correct behaviour is specified independently, by the linearizability checker (`src/sim/objects.rs`).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ KINDS: tuple[Literal["register", "counter", "queue"], ...] = ("register", "count
 
 
 def kind(key: int) -> Literal["register", "counter", "queue"]:
-    """Name the kind of the object with this key, as the judge does."""
+    """Return the kind of the object with this key, by the same rule as the checker."""
     return KINDS[key % len(KINDS)]
 
 
@@ -87,7 +87,7 @@ class Objects(Counts):
 
     def snapshot(self) -> Iterator[bytes]:
         place = [self.last_index, self._sequence.length, self._sequence.chain.hex()]
-        # Made in front of the first `yield`: what is applied later is not in it.
+        # Serialise before the first `yield`, so that entries applied later are not included.
         state, calls = json.dumps(self._state()).encode(), json.dumps([self.applied.dump(), self.doubled]).encode()
         yield json.dumps(place).encode()
         yield state
@@ -105,12 +105,12 @@ class Objects(Counts):
         self._queues.update((key, collections.deque(queue)) for key, queue in queues.items())
 
     def _state(self) -> list[dict[int, Any]]:
-        # Objects that were read only are on this replica alone.
+        # Leave out empty objects: a read creates them on this replica only.
         queues = {key: list(queue) for key, queue in self._queues.items() if queue}
         counters = {key: value for key, value in self._counters.items() if value}
         return [self._registers, counters, queues]
 
     def digest(self) -> str:
-        """Name the state, and the sequence of entries that led to it."""
+        """Return a hash of the state, and of the sequence of entries that led to it."""
         state = json.dumps(self._state(), sort_keys=True).encode()
         return f"{hashlib.blake2b(state, digest_size=8).hexdigest()} {self._sequence.digest()}"

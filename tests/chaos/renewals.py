@@ -20,7 +20,7 @@ class Certificates:
 
     def __init__(self, folder: pathlib.Path) -> None:
         self._folder = folder
-        # The keys stay, and each file changes at once: whoever starts at that moment finds what fits together.
+        # The keys never change, and each file is replaced atomically: a starting process always finds matching files.
         self._keys = {name: ec.generate_private_key(ec.SECP256R1()) for name in CERTIFICATES}
         self._renewals = self._renewing()
         for _ in CERTIFICATES:
@@ -34,7 +34,7 @@ class Certificates:
         return self._files("client")
 
     def renew(self) -> None:
-        """Write the next certificate, and whom its owners trust from now on."""
+        """Write the next certificate, and the CAs that its owners trust from now on."""
         next(self._renewals)
 
     def _files(self, name: str) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""What goes wrong, and when: drawn from a seed before anything starts."""
+"""The schedule of faults, drawn from a seed before the run starts."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import itertools
 import random
 
 LEADER = 0
-"""In the place of a node: whoever leads at that moment."""
+"""A placeholder for the node that leads when the fault begins."""
 KINDS = (
     "killed",
     "closed",
@@ -25,36 +25,38 @@ KINDS_AT_ONCE = 4
 LOCK_TTL_S = 2.0
 """So short that a lock is lost while its node is frozen, blocked or cut off."""
 CHANGES = ("replaced", "removed", "demoted")
-"""What happens to members, beside the faults: another node takes a seat, at once or after a while; or a vote goes, for a
-while."""
+"""Membership changes: a node is replaced, at once or after a while, or a voter is a learner for a while."""
 CLIENT_KINDS = ("client killed", "client closed", "client frozen", "client blocked", "client cut off")
-"""What happens to clients, beside all that; each is cut off from one node after the other."""
+"""Faults of clients. A client that is cut off loses one node after the other."""
 CLIENT_STARTS_S = 3.0
-"""Until something else happens to it, which it would miss if it did not run yet."""
+"""The time that a client gets to restart. It would miss a fault that came earlier."""
 CERTIFICATES = ("peer-0", "peer-1", "peer-2", "client")
-"""Renewed one after the other, which makes a step; a CA takes the place of another one in three steps."""
+"""Renewing all of these, one after the other, is one step. Replacing a CA takes three steps."""
 RENEWAL = "certificate renewed"
 RENEWAL_PAUSE_S = 10.0
-"""Between two steps. No handshake takes so long, even if it is held up and who has begun it stands still: none may begin
-with the certificates of one step and end behind the next."""
+"""The pause between two steps. It is longer than any handshake, even a delayed one of a frozen process: no handshake
+may begin with the certificates of one step and end after the next step.
+"""
 
 
 @dataclasses.dataclass(frozen=True)
 class Fault:
-    """One fault. Which of the fields count, its kind decides. Nodes are named by their seats, which others may take, and
-    clients by the seats behind those."""
+    """One fault. Its kind decides which fields are used.
+
+    Nodes are named by their seats (see `faults.Cluster`), and clients by the seats after those of the nodes.
+    """
 
     at_s: float
     kind: str
     seconds: float
     """How long it lasts, or how long a process stays down."""
     nodes: tuple[int, ...] = ()
-    """In the network: all ways to and from them."""
+    """The victims. A network fault affects all traffic to and from them."""
     ways: tuple[tuple[int, int], ...] = ()
     delay_s: float = 0.0
-    """Of what goes these ways, or of each fsync."""
+    """The delay of the traffic on `ways`, or of each fsync."""
     breaks: bool = False
-    """Connections that go these ways do not live to see its end."""
+    """Whether the connections on `ways` are broken at the end of the fault."""
 
     def __str__(self) -> str:
         nodes = ", ".join("the leader" if node == LEADER else f"node {node}" for node in self.nodes)
@@ -67,7 +69,7 @@ class Fault:
 
 
 def draw(seed: str, seconds: float, nodes: int, election_timeout_s: float) -> list[Fault]:
-    """Return the faults of a run: some kinds at a time, few or many of them, with a calm between."""
+    """Return the faults of a run, in phases with pauses between them. Each phase has a few kinds and its own rate."""
     chance = random.Random(f"faults {seed}")
     drawing = _Drawing(chance, tuple(range(1, nodes + 1)), election_timeout_s)
     faults: list[Fault] = []
@@ -90,7 +92,7 @@ def draw(seed: str, seconds: float, nodes: int, election_timeout_s: float) -> li
 
 
 def draw_changes(seed: str, seconds: float, nodes: int) -> list[Fault]:
-    """Return what happens to the members of a run; whatever else goes wrong does so at the same times without it."""
+    """Return the membership changes of a run. The other faults of the seed do not depend on them."""
     chance = random.Random(f"members {seed}")
     changes: list[Fault] = []
     deck: list[str] = []
@@ -105,7 +107,7 @@ def draw_changes(seed: str, seconds: float, nodes: int) -> list[Fault]:
 
 
 def draw_client_faults(seed: str, seconds: float, nodes: int, clients: int) -> list[Fault]:
-    """Return what happens to the clients of a run, to each one thing at a time; the rest is the same without them."""
+    """Return the clients' faults, one at a time for each client. The other faults do not depend on them."""
     chance = random.Random(f"clients {seed}")
     faults: list[Fault] = []
     deck: list[str] = []
@@ -134,7 +136,7 @@ def draw_client_faults(seed: str, seconds: float, nodes: int, clients: int) -> l
 
 
 def _cut_off(chance: random.Random, at_s: float, client: int, nodes: int) -> list[Fault]:
-    """Cut a client from one node more at a time, in the end from all, whoever they are by then."""
+    """Cut a client off from one node after the other, and finally from all nodes, including new ones."""
     every_s = chance.uniform(0.5, 4.0)
     alone_s = at_s + (nodes - 1) * every_s
     end_s = alone_s + chance.uniform(1.0, 12.0)
@@ -142,14 +144,14 @@ def _cut_off(chance: random.Random, at_s: float, client: int, nodes: int) -> lis
     for count, node in enumerate(chance.sample(range(1, nodes + 1), nodes - 1)):
         start_s = at_s + count * every_s
         cuts.append(Fault(start_s, "client cut off", end_s - start_s, ways=((client, node), (node, client))))
-    # Its node knows at once that it is gone, and does not keep its session alive.
+    # Break its connections, so that its node notices at once and does not keep its session alive.
     cuts.append(Fault(alone_s, "broken", 0.0, (client,), breaks=True))
     cuts.append(Fault(alone_s, "client cut off", end_s - alone_s, (client,)))
     return cuts
 
 
 def draw_renewals(seed: str, seconds: float) -> list[Fault]:
-    """Return when the next certificate is renewed, always."""
+    """Return the times of the certificate renewals, which continue for the whole run."""
     chance = random.Random(f"certificates {seed}")
     renewals = []
     at_s = chance.uniform(0.0, 1.0)
@@ -197,14 +199,14 @@ class _Drawing:
                 return Fault(at_s, kind, chance.uniform(1.0, 3.0), self._victims()[:1])
 
     def _victims(self) -> tuple[int, ...]:
-        """One node, mostly, often the leader; or several, or all."""
+        """Usually one node, often the leader; sometimes several nodes, or all."""
         count = self._random.choice((1, 1, 1, 1, len(self._nodes) // 2, len(self._nodes)))
         if count == 1 and self._random.random() < 0.5:
             return (LEADER,)
         return tuple(self._random.sample(self._nodes, count))
 
     def _parted(self) -> tuple[tuple[int, int], ...]:
-        """Groups that do not hear each other; or two that a single node hears both of; or two nodes, or all, apart."""
+        """A partition: two groups; two groups with one node that reaches both; one pair of nodes; or all nodes."""
         nodes = self._random.sample(self._nodes, len(self._nodes))
         at = self._random.randrange(1, len(nodes))
         match self._random.choice(("groups", "groups", "bridge", "pair", "all")):
@@ -223,7 +225,7 @@ class _Drawing:
         return tuple(sorted(parted))
 
     def _one_way(self) -> tuple[tuple[int, int], ...]:
-        """Nobody hears a node; or it hears nobody; or one node does not hear another; or any ways."""
+        """A one-way cut: all traffic from a node; all traffic to it; a single way; or random ways."""
         node = self._random.choice(self._nodes)
         match self._random.choice(("mute", "deaf", "single", "any")):
             case "mute":
@@ -236,7 +238,7 @@ class _Drawing:
                 return self._any_ways()
 
     def _some_ways(self) -> tuple[tuple[int, int], ...]:
-        """To and from a node, or any ways, or all."""
+        """The ways to and from one node, random ways, or all ways."""
         node = self._random.choice(self._nodes)
         around = tuple(way for way in self._ways if node in way)
         return self._random.choice((around, self._any_ways(), self._ways))

@@ -1,4 +1,4 @@
-"""That `chaos.py` would notice. Needs the judge: `make test-chaos` builds it."""
+"""Tests that `chaos.py` detects violations. Needs the linearizability checker, which `make test-chaos` builds."""
 
 from __future__ import annotations
 
@@ -38,11 +38,13 @@ from verdict import agree, check_calls
 
 DEADLINE_S = 10.0
 SECONDS = 40.0
-"""In which every kind of fault comes."""
+"""A schedule of this length contains every kind of fault."""
 STEPS = 3
-"""In which a CA takes the place of another one."""
+"""The number of steps in which a CA is replaced."""
 LENIENT_SEED = "8053"
-"""Its faults leave most of eight seconds for work: the leader killed twice, fsyncs of 20 ms, stalls, broken connections."""
+"""A seed whose faults leave most of eight seconds for work: two kills of the leader, fsyncs of 20 ms, stalls and broken
+connections.
+"""
 A = "1.1"
 """The incarnation whose history these tests write."""
 
@@ -66,7 +68,7 @@ def test_a_run_with_clients_that_do_it_wrong_fails(tmp_path: pathlib.Path, break
     assert f"again with: make chaos SECONDS=8 NODES=3 SEED={LENIENT_SEED}" in broken.stdout
 
 
-# What is checked besides
+# The other checks
 
 
 def write_history(folder: pathlib.Path, *ends: str) -> None:
@@ -146,7 +148,7 @@ def ends(token: int, at_ns: int, *, lost: bool = False) -> list[Any]:
         ({A: [works(5, 10), works(5, 40)], "2.1": [works(6, 30)]}, f"{A} worked under 'one' with 5 after 2.1 with 6"),
         ({A: [works(6, 10), ends(6, 20)], "2.1": [works(5, 30)]}, f"2.1 worked under 'one' with 5 after {A} with 6"),
         ({A: [works(5, 10), ends(5, 20)], "2.1": [works(5, 30)]}, f"2.1 worked under 'one' with 5 after {A} with 5"),
-        # It was frozen.
+        # A frozen holder may take one more step, if it knows that its lock is lost.
         ({A: [works(5, 10), works(5, 40, lost=True), ends(5, 41, lost=True)], "2.1": [works(6, 30)]}, None),
         (
             {A: [works(5, 10), works(5, 40, lost=True), works(5, 41, lost=True)], "2.1": [works(6, 30)]},
@@ -250,7 +252,7 @@ def test_a_certificate_that_is_refused_would_be_found_in_the_logs_of_both_sides(
 
 
 def read_tls(files: dict[str, str]) -> tuple[str, list[str]]:
-    """Return who signed the certificate, and who is trusted."""
+    """Return the certificate's issuer, and the trusted CAs."""
     issuer = x509.load_pem_x509_certificate(pathlib.Path(files["cert"]).read_bytes()).issuer
     authorities = x509.load_pem_x509_certificates(pathlib.Path(files["ca"]).read_bytes())
     return issuer.rfc4514_string(), [authority.subject.rfc4514_string() for authority in authorities]
@@ -283,7 +285,7 @@ async def test_a_way_that_is_held_holds_back_what_goes_that_way_and_loses_nothin
 
 @contextlib.asynccontextmanager
 async def echoing() -> Any:
-    """A node that says whatever it hears."""
+    """Run an echo server in place of a node, and yield its address."""
 
     async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError):

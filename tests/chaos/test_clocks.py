@@ -1,4 +1,4 @@
-"""That clocks really drift in the chaos run, for Python and Rust, and that its judge would see it if they did so too much."""
+"""Tests that clocks really drift in the chaos run, in Python and in Rust, and that its checks detect too much drift."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from network import Network, prepare
 from processes import QUICK_ELECTIONS, Processes, reserved_addresses
 
 TOO_SLOW = 0.9
-"""The share that is lost. A lease of a second then lasts for ten, as far as its holder knows."""
+"""The fraction of time that the clock loses. By the holder's clock, a lease of one second then lasts for ten."""
 SLEWED = 0.6
-"""More than any NTP client slews a clock. Counted by it, a lease of a second would last for 2.5."""
+"""More than any NTP client slews a clock. By such a clock, a lease of one second would last for 2.5."""
 
 
 class Holders(Processes):

@@ -1,4 +1,4 @@
-"""What a run has shown: the replicas' own reports beside what their clients were told."""
+"""Checks a run: compares the replicas' reports with each other, and with the results that the callers got."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SHOWN = 10
 
 
 def agree(reports: Iterable[dict[str, Any]]) -> bool:
-    """Whether all replicas stand at the same index. Raises if they are not equal there."""
+    """Return whether all replicas are at the same index. Raises if two at the same index differ."""
     digests = collections.defaultdict(set)
     for report in reports:
         digests[report["index"]].add((report["digest"], str(report["applied"])))
@@ -32,7 +32,7 @@ def answered(histories: pathlib.Path, processes: Container[int]) -> int:
 def check_calls(
     histories: pathlib.Path, report: dict[str, Any], killed: set[str]
 ) -> tuple[collections.Counter[str], list[str]]:
-    """Count how the calls ended, and say what is wrong with that, given what one replica has applied.
+    """Count the calls' outcomes, and return the counts with all contradictions to what one replica has applied.
 
     `killed` are the incarnations (names of history files) whose last calls may have no end.
     """

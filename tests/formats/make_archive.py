@@ -1,11 +1,11 @@
-"""Writes an archive of a data directory or a backup, as the aioraft that is installed leaves it.
+"""Writes an archive of a data directory or a backup, in the format of the installed aioraft.
 
     python tests/formats/make_archive.py format-1
     python tests/formats/make_archive.py format-2-replicas
     python tests/formats/make_archive.py backup-2
 
-Before a release whose files differ from the last archive's, in whatever way: a name that says which format it is. The
-archives are never written again: `test_formats.py` opens each of them.
+Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
+Existing archives are never rewritten: `test_formats.py` opens each of them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ HERE = pathlib.Path(__file__).parent
 
 
 class Stock(aioraft.StateMachine[int]):
-    """What the archives' commands are for."""
+    """The state machine of the archives."""
 
     def __init__(self) -> None:
         self.items: dict[str, int] = {}
@@ -45,7 +45,7 @@ def node(data_dir: pathlib.Path, stock: Stock) -> aioraft.Node[int]:
     """Return the archives' node: the only one of its cluster."""
     return aioraft.Node(
         id=1,
-        members={1: "127.0.0.1:7400"},  # nobody dials it
+        members={1: "127.0.0.1:7400"},  # never dialled
         listen="127.0.0.1:0",
         cluster="archive",
         data_dir=data_dir,
@@ -135,7 +135,7 @@ def main() -> None:
 
 
 def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    """Leave out who wrote it."""
+    """Remove the file's owner and group."""
     member.uid = member.gid = 0
     member.uname = member.gname = ""
     return member

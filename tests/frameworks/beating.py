@@ -1,4 +1,4 @@
-"""A Celery application whose beat notes which process it is, five times a second."""
+"""A Celery application whose beat records its process id five times a second."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ app.conf.update(
     cluster_nodes=os.environ["NODES"].split(","),
     beat_schedule={"note": {"task": "note", "schedule": 0.2}},
     beat_max_loop_interval=0.2,
-    task_always_eager=True,  # by the beat itself: no worker
+    task_always_eager=True,  # the beat runs the task itself, without a worker
 )
 beats = aioraft.sync.connect(app.conf.cluster_nodes).object(List[int], "beats")
 

@@ -24,7 +24,7 @@ settings.configure(
 
 
 def count(_request: HttpRequest) -> Any:
-    """Read, think and write, which takes a lock; and add, which takes none."""
+    """Increment two counters: one by get and set under a lock, the other by `incr`, which needs no lock."""
     with connected(NODES).lock("counting"):
         cache.set("under a lock", cache.get("under a lock", 0) + 1)
     return JsonResponse({"added": cache.incr("added"), "worker": os.getpid()})
@@ -32,4 +32,4 @@ def count(_request: HttpRequest) -> Any:
 
 urlpatterns = [path("count", count)]
 application = get_wsgi_application()
-cache.set("added", 0)  # so that the process is connected that forks the workers
+cache.set("added", 0)  # connect before gunicorn forks the workers

@@ -28,7 +28,7 @@ from processes import DEADLINE_S, FAULT, reserved_addresses
 HERE = pathlib.Path(__file__).parent
 EXAMPLES = HERE.parents[1] / "examples"
 PATIENCE_S = 4 * DEADLINE_S
-"""Several interpreters load a framework at the same time."""
+"""A long deadline, because several interpreters load a framework at the same time."""
 
 pytestmark = pytest.mark.timeout(4 * PATIENCE_S)
 
@@ -46,7 +46,7 @@ def node() -> Iterator[aioraft.sync.Node[Never]]:
 
 @contextlib.contextmanager
 def running(folder: pathlib.Path, node: aioraft.sync.Node[Never], *command: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a command of Python's until the body ends, and then see that it ends in good order."""
+    """Run `python -m COMMAND` during the `with` block, then check that it exits cleanly."""
     environment = {"NODES": node.address, "PYTHONPATH": f"{HERE}:{EXAMPLES}"}
     log = folder / f"{len(list(folder.iterdir()))}.log"
     with log.open("wb") as written:
@@ -115,7 +115,7 @@ def test_celery_beats_in_one_of_three_processes(tmp_path: pathlib.Path, node: ai
     beats = node.object(List[int], "beats")
 
     def runs() -> list[int]:
-        """Who has beaten, one after the other."""
+        """Return the ids of the processes that have run the beat, in order."""
         return [process for process, _ in itertools.groupby(beats.items())]
 
     beat = ("celery", "--app", "beating", "beat", "--scheduler", "celery_beat.ElectedScheduler", "--pidfile=")

@@ -24,7 +24,7 @@ from processes import reserved_addresses
 T = TypeVar("T")
 
 DEADLINE_S: Final = 400.0
-"""For what takes PostgreSQL some seconds where nothing else runs."""
+"""Generous: these steps take PostgreSQL a few seconds on an idle machine."""
 ADDRESSES: Final = ("raft", "clients", "rest", "postgres")
 DISK_MIB: Final = 256
 TTL_S: Final = 20
@@ -35,10 +35,12 @@ AS_NOBODY: Final = (
     *("unshare", "--user", f"--map-user={NOBODY.pw_uid}", f"--map-group={NOBODY.pw_gid}"),
     *("--pid", "--mount-proc", "--fork", "--kill-child"),
 )
-"""PostgreSQL refuses to run as root. What is started so ends as a whole when its first process does."""
+"""PostgreSQL refuses to run as root. In the PID namespace, all processes end when the first one does."""
 WITH_OTHER_PIDS: Final = ("--keep-caps", "sh", "-c", 'echo $0 >/proc/sys/kernel/ns_last_pid && exec "$@"')
-"""A PostgreSQL that was killed leaves lock files with its PID, and does not start while another process of its user has
-that. On a machine it seldom does; in a namespace all have the same few."""
+"""Starts the namespace's PIDs at a given number. A killed PostgreSQL leaves lock files with its PID, and does not start
+while another process of its user has that PID. This is rare on a real machine, but every new namespace uses the same
+few PIDs.
+"""
 PATRONI: Final = pathlib.Path(sys.executable).with_name("aioraft-patroni")
 USERS: Final = {name: {"username": name, "password": f"{name}'s"} for name in ("superuser", "replication", "rewind")}
 SHARED: Final = {
@@ -59,7 +61,7 @@ SHARED: Final = {
 
 
 class Machine:
-    """One of them."""
+    """One machine with Patroni and PostgreSQL."""
 
     def __init__(
         self, number: int, folder: pathlib.Path, addresses: dict[str, dict[int, str]], etcd: str | None
@@ -70,7 +72,7 @@ class Machine:
         self.log = folder / f"{self.name}.log"
         self.disk.mkdir()
         self._process: subprocess.Popen[bytes] | None = None
-        self._settings = folder / f"{self.name}.yml"  # of which JSON is a part
+        self._settings = folder / f"{self.name}.yml"  # JSON is valid YAML
         settings = self._configuration(number, addresses)
         self._command = [str(PATRONI), str(self._settings)]
         if etcd is not None:
@@ -119,7 +121,7 @@ class Machine:
         ]
 
     def give_disk(self) -> None:
-        """Mount an empty one."""
+        """Mount an empty disk."""
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m,mode=777", "disk", self.disk], check=True)
         (self.disk / "raft").mkdir(mode=0o777)
 
@@ -128,7 +130,7 @@ class Machine:
         self.give_disk()
 
     def fill_disk(self) -> None:
-        """Leave no byte."""
+        """Fill the disk to the last byte."""
         with (self.disk / "ballast").open("ab", buffering=0) as ballast:
             for size in (2**20, 2**12, 1):
                 with contextlib.suppress(OSError):
@@ -153,7 +155,7 @@ class Machine:
             self._process = None
 
     def ask(self, path: str) -> Any:
-        """Return what Patroni says; None if it says nothing."""
+        """Return the answer of Patroni's REST API, or None if the request fails."""
         try:
             with urllib.request.urlopen(f"http://{self.rest}/{path}", timeout=5) as answer:
                 return json.load(answer)
@@ -168,23 +170,23 @@ class Machines:
         self.all = [Machine(number, folder, addresses, etcd) for number in addresses["raft"]]
 
     def state(self) -> dict[str, tuple[str, str]]:
-        """Return role and state of each as the first of them knows it that answers."""
+        """Return each member's role and state, as reported by the first machine that answers."""
         for machine in self.all:
             if found := machine.ask("cluster"):
                 return {one["name"]: (one["role"], one["state"]) for one in found["members"]}
         return {}
 
     def primary(self) -> Machine:
-        """Wait until there is one that takes writes, and return it."""
+        """Wait until a machine is the primary, and return it."""
         return wait("a primary", lambda: next((one for one in self.all if one.ask("primary")), None), self.state)
 
     def wait_until_whole(self) -> None:
-        """Wait until one leads, both others have what it has, and one of them acknowledges it."""
+        """Wait until there is a leader and two streaming standbys, one of them synchronous."""
         whole = [("leader", "running"), ("replica", "streaming"), ("sync_standby", "streaming")]
         wait("a whole cluster", lambda: sorted(self.state().values()) == whole, self.state)
 
     def rows(self, machine: Machine, last: int) -> set[int]:
-        """Return the rows of a machine when it has that one."""
+        """Wait until a machine has the row `last`, and return all its rows."""
 
         def read() -> set[int]:
             with contextlib.closing(self.connect(machine, only="any")) as connection, connection.cursor() as cursor:
@@ -232,7 +234,7 @@ class Writer:
         self._thread.join()
 
     def wait_for_more(self) -> None:
-        """Wait until it has gone on."""
+        """Wait until more than ten further rows are acknowledged."""
         before = len(self.acknowledged)
         wait("another acknowledged row", lambda: len(self.acknowledged) > before + 10, self._machines.state)
 
@@ -257,7 +259,7 @@ class Writer:
 
 
 def wait(what: str, condition: Callable[[], T | None], state: Callable[[], object]) -> T:
-    """Return what the condition does as soon as that is true."""
+    """Wait until `condition` returns a true value, and return that value."""
     deadline = time.monotonic() + DEADLINE_S
     while not (found := condition()):
         assert time.monotonic() < deadline, f"not within {DEADLINE_S:g} s: {what}; {state()}"
@@ -267,7 +269,7 @@ def wait(what: str, condition: Callable[[], T | None], state: Callable[[], objec
 
 @contextlib.contextmanager
 def three_machines(folder: pathlib.Path, etcd: str | None = None) -> Iterator[Machines]:
-    """Start them, with empty disks. `etcd` is its server, if Patroni is to use that."""
+    """Start three machines with empty disks. `etcd` is the path of etcd's server, if Patroni is to use etcd."""
     with contextlib.ExitStack() as stack:
         addresses = {what: stack.enter_context(reserved_addresses(3)) for what in ADDRESSES}
         machines = Machines(folder, addresses, etcd)

@@ -1,4 +1,4 @@
-"""Python imports this at its start if this folder is in PYTHONPATH: Patroni's scripts then meet aioraft as they are."""
+"""Makes Patroni's unchanged scripts use aioraft. Python imports this file at startup if its folder is in PYTHONPATH."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import sys
 from importlib.machinery import ModuleSpec
 
 IN_PLACE_OF = ("patroni.dcs.raft", "patroni.raft_controller")
-"""The modules of Patroni that know its former Raft library."""
+"""The modules of Patroni that use its own Raft library, PySyncObj."""
 
 
 class Finder:
-    """Finds `stand_in` for them."""
+    """An import hook that loads `stand_in` in place of these modules."""
 
     @staticmethod
     def find_spec(name: str, *_: object) -> ModuleSpec | None:

@@ -1,4 +1,4 @@
-"""What Patroni, its features and its tests import of its former Raft library; `sitecustomize` has them find it here."""
+"""Replaces the modules of Patroni that use PySyncObj, for Patroni and its own tests. `sitecustomize` installs it."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from aioraft._patroni.raft import Raft, StoreError
 __all__ = ["Cluster", "KVStoreTTL", "Raft", "RaftError", "main"]
 
 DynMemberSyncObj = SyncObjUtility = TCPTransport = _TCPTransport = object
-"""Names of the former library: the tests that use them are left out."""
+"""Placeholders for classes that belong to PySyncObj. The tests that use them are not run."""
 RaftError = StoreError
 main = patroni_raft_controller
 
 
 class KVStoreTTL:
-    """As much of Patroni's class of that name as its tests use: a copy of the keys that can also be read when the nodes
-    have no majority.
+    """The part of Patroni's class of this name that its tests use: a copy of the keys that can also be read when the
+    nodes have no majority.
     """
 
     def __init__(self, on_ready: Callable[[], object], *_: object, **section: Any) -> None:
@@ -34,11 +34,12 @@ class KVStoreTTL:
         self._on_ready = on_ready
         self._copy: dict[str, Key] = {}
         self._store = Raft({"name": "tests", "scope": "tests", "patronictl": True, **section}, None)
-        psutil.Popen.suspend, psutil.Popen.resume = to_all("suspend"), to_all("resume")  # in the features' own process
+        # Only in the process of the acceptance tests.
+        psutil.Popen.suspend, psutil.Popen.resume = to_all("suspend"), to_all("resume")
 
     @classmethod
     def of(cls, store: Raft) -> KVStoreTTL:
-        """Return what such a store is made on."""
+        """Return a `KVStoreTTL` for an existing store."""
         made = cls.__new__(cls)
         made._store = store
         made._wait()
@@ -50,7 +51,7 @@ class KVStoreTTL:
         self._on_ready()
 
     def _wait(self) -> None:
-        """Wait for an answer of the nodes, as the former library did when it was made."""
+        """Wait until the nodes answer, as Patroni's store on PySyncObj does when it is created."""
         while True:
             with contextlib.suppress(StoreError):
                 self._store._call(self._store._keys.get, "")
@@ -61,7 +62,7 @@ class KVStoreTTL:
             try:
                 for update in self._store._keys.watch():
                     update.into(self._copy)
-                return  # destroyed
+                return  # `destroy` was called
             except aioraft.RaftError:
                 time.sleep(1)
 
@@ -77,7 +78,10 @@ class KVStoreTTL:
 
 
 def to_all(signal: str) -> Callable[[psutil.Popen], None]:
-    """Return what signals a process and its children: Patroni's features stop its store, whose node is such a child."""
+    """Return a function that signals a process and its children.
+
+    Patroni's acceptance tests suspend the store's process, and aioraft's node runs in a child of it.
+    """
 
     def send(process: psutil.Popen) -> None:
         for one in (psutil.Process(process.pid), *process.children(recursive=True)):

@@ -1,4 +1,4 @@
-"""aioraft as Patroni meets it: found by the section `raft:` of its configuration."""
+"""Creates aioraft stores as Patroni does: from the section `raft:` of its configuration."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ sys.modules.setdefault("patroni.dcs.raft", raft)  # as `aioraft-patroni` does
 
 
 def make_store(name: str, section: dict[str, Any], **general: Any) -> Any:
-    """Return what Patroni makes of its configuration."""
+    """Return the store that Patroni creates for this configuration."""
     return get_dcs({"scope": "shop", "name": name, "ttl": 20, "retry_timeout": 5, "raft": section, **general})
 
 
 @contextlib.contextmanager
 def stores(folder: pathlib.Path, count: int, **general: Any) -> Iterator[list[Any]]:
-    """One for each of so many members, with a node each."""
+    """Yield the stores of `count` Patroni members, each with its own node."""
     with reserved_addresses(count) as addresses, contextlib.ExitStack() as stack:
         found = []
         for number, own in addresses.items():
@@ -40,7 +40,7 @@ def stores(folder: pathlib.Path, count: int, **general: Any) -> Iterator[list[An
 
 
 def wait_for(ask: Callable[[], T]) -> T:
-    """Return what it returns when the store answers."""
+    """Call `ask` until it raises no `StoreError`, and return its result."""
     deadline = time.monotonic() + 4 * DEADLINE_S
     while True:
         try:

@@ -1,4 +1,4 @@
-"""`aioraft._patroni.raft`: whoever has the leader's key demotes PostgreSQL before another one can take it."""
+"""`aioraft._patroni.raft`: the holder of the leader key demotes PostgreSQL before another member can take the key."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ NEVER = math.inf
 
 
 class World:
-    """A clock, a log that keeps to it, and a link that takes its time."""
+    """A simulated clock, a replicated log that uses this clock, and a link with delays."""
 
     def __init__(self) -> None:
         self.now = 1000.0
         self.log = Replicas(lambda: Objects({OBJECT: Keys()}))
         self.delays: Iterator[tuple[float, float]] = iter(())
-        """How long each question is on its way, and its answer; neither takes time when there are no more."""
+        """The delays of each request and of its answer. Once they are used up, there is no delay."""
 
     def object(self, *_: object) -> World:
         return self
@@ -77,7 +77,7 @@ class World:
 
 
 class Patroni:
-    """As much of its loop as a primary has to do with the store."""
+    """The part of Patroni's loop in which a primary uses the store."""
 
     def __init__(self, world: World, store: Any) -> None:
         self.world, self.store = world, store
@@ -105,7 +105,7 @@ class Patroni:
 
 @contextlib.contextmanager
 def primary() -> Iterator[tuple[World, Patroni]]:
-    """One that has just taken the key."""
+    """Yield a world, and a primary that has just taken the leader key."""
     world = World()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(raft, "steady", lambda: world.now)
@@ -119,7 +119,7 @@ def primary() -> Iterator[tuple[World, Patroni]]:
 def test_a_link_that_was_slow_breaks() -> None:
     with primary() as (world, patroni):
         patroni.sleep()
-        # It reads, renews, and writes its status and itself.
+        # A cycle reads the cluster, renews the leader key, and writes the status and the member key.
         world.delays = iter([(0, 0), (0, 10), (0, 2), (0, 2), (0, 9), (NEVER, 0)])
         renewed_at = world.now
         patroni.cycle()
@@ -149,7 +149,7 @@ def test_whatever_the_link_does(delays: list[tuple[float, float]], renewals: lis
 
 
 def test_an_answer_that_came_too_late_is_not_believed() -> None:
-    """This process stood still between the question and the answer."""
+    """This process was paused between the request and its answer."""
     with primary() as (world, patroni):
         cluster = patroni.store.get_cluster()
         apply = world._apply

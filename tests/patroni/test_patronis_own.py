@@ -1,4 +1,4 @@
-"""What Patroni's own tests ask of a configuration store; they are fetched when this runs: `make test-patroni`."""
+"""Runs Patroni's own tests of a configuration store on aioraft, after fetching them: `make test-patroni`."""
 
 from __future__ import annotations
 
@@ -34,8 +34,9 @@ FEATURES = (
 )
 """All of Patroni's acceptance tests but those of Kubernetes and Citus."""
 IN_A_NETWORK = ("--keep-caps", "--net", "sh", "-c", 'ip link set lo up && "$@"; exit', "sh")
-"""Their ports are fixed: with a network for each, `ARGS="-n 4 tests/patroni"` runs four at a time. The shell stays, as
-the first process of the namespace: without its `wait` a killed PostgreSQL would look alive to Patroni."""
+"""The tests use fixed ports. With a network namespace for each, `ARGS="-n 4 tests/patroni"` runs four at a time. The
+shell stays as the namespace's first process: without its `wait`, a killed PostgreSQL would look alive to Patroni.
+"""
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +49,7 @@ def checkout(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
 
 
 def run(checkout: pathlib.Path, *command: str, **variables: str) -> None:
-    """Run a program there, for which aioraft is in the place of Patroni's former Raft library."""
+    """Run a program in the checkout, with aioraft in place of Patroni's own Raft library."""
     with tempfile.TemporaryDirectory() as temporary:  # a short path: PostgreSQL has its sockets there
         environment = {"PYTHONPATH": f"{HERE}:{checkout}", "TMPDIR": temporary, **variables}
         isolated = (*AS_NOBODY, *IN_A_NETWORK, *command)
@@ -65,5 +66,5 @@ def test_its_unit_test_of_the_store(checkout: pathlib.Path) -> None:
 def test_its_features(checkout: pathlib.Path, feature: str) -> None:
     behave = (sys.executable, "-m", "behave", f"features/{feature}.feature")
     path = f"{BINARIES}:{os.environ['PATH']}"
-    # With BUILD_NUMBER they have the deadlines that they have where Patroni's makers run them: five times as long.
+    # With BUILD_NUMBER, the tests use the deadlines of Patroni's own CI, which are five times as long.
     run(checkout, *behave, DCS="raft", PATH=path, BUILD_NUMBER="1")

@@ -1,4 +1,4 @@
-"""A cluster of PostgreSQL under Patroni on aioraft loses no acknowledged row, and needs no hand: `make test-patroni`."""
+"""PostgreSQL under Patroni on aioraft loses no acknowledged row, and recovers by itself: `make test-patroni`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.timeout(10 * DEADLINE_S)
 
 ETCD = shutil.which("etcd")
 STILL_S = TTL_S + 10
-"""How long writes may stand still when the primary is lost: the leader's key has to run out first."""
+"""The longest allowed pause of writes when the primary is lost: the leader key has to expire first."""
 
 
 @pytest.fixture(scope="module")
@@ -27,7 +27,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
 
 @contextlib.contextmanager
 def selling(machines: Machines, what: str) -> Iterator[Writer]:
-    """Write meanwhile; then see that the cluster is whole again, and each machine has all acknowledged rows."""
+    """Write during the block; then check that the cluster recovers, and each machine has all acknowledged rows."""
     machines.wait_until_whole()
     with Writer(machines) as writer:
         writer.wait_for_more()
@@ -76,7 +76,7 @@ def test_a_disk_is_full_and_freed(machines: Machines) -> None:
 
 @pytest.mark.skipif(ETCD is None, reason="etcd is not installed here")
 def test_writes_stand_still_as_long_with_etcd(tmp_path: pathlib.Path) -> None:
-    """The same bound, with the store that most use."""
+    """For comparison: the same bound holds with etcd."""
     with three_machines(tmp_path, ETCD) as machines:
         with selling(machines, "the primary killed, with etcd") as writer:
             former = machines.primary()

@@ -18,7 +18,7 @@ from stores import make_store, stores, wait_for
 pytestmark = pytest.mark.timeout(10 * DEADLINE_S)
 
 TTL_S = 6
-"""Of these tests; Patroni's configuration allows no less than 20."""
+"""Short, for quick tests. Patroni's configuration allows no less than 20."""
 
 
 def test_the_leaders_key(tmp_path: pathlib.Path) -> None:
@@ -31,12 +31,12 @@ def test_the_leaders_key(tmp_path: pathlib.Path) -> None:
         assert not two.update_leader(cluster, 5)
 
         begun = time.monotonic()
-        while three.get_cluster().leader is not None:  # a store that renews nothing loses it
+        while three.get_cluster().leader is not None:  # without renewals, the leader key expires
             assert three.watch(None, 10 * TTL_S), "it wakes up when the leader's key goes"
         assert time.monotonic() - begun > TTL_S / 2
         assert two.attempt_to_acquire_leader()
         assert two.delete_leader(two.get_cluster().leader)
-        with pytest.raises(raft.StoreError, match="not renewed in time"):  # for which Patroni demotes PostgreSQL
+        with pytest.raises(raft.StoreError, match="not renewed in time"):  # then Patroni demotes PostgreSQL
             one.get_cluster()
         assert not one.update_leader(cluster, 5), "another one has led since"
 
@@ -85,7 +85,7 @@ def test_a_section_that_cannot_be_right() -> None:
 
 
 def test_a_node_without_postgresql_needs_an_address(tmp_path: pathlib.Path) -> None:
-    configuration = tmp_path / "patroni.yml"  # of which JSON is a part
+    configuration = tmp_path / "patroni.yml"  # JSON is valid YAML
     configuration.write_text(json.dumps({"raft": {"partner_addrs": ["127.0.0.1:2222"]}}))
     command = pathlib.Path(sys.executable).with_name("aioraft-patroni_raft_controller")
     ended = subprocess.run([command, configuration], capture_output=True, text=True, timeout=DEADLINE_S)

@@ -1,4 +1,4 @@
-"""What a process holds, and whether that grows."""
+"""Measures the memory, threads and file descriptors of a process, and checks whether its memory grows."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ import time
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 TOLERANCE_BYTES = 2 * 1024 * 1024
-"""What the second half of a run may add: the allocator's own ups and downs."""
+"""The allowed growth in the second half of a run, for the allocator's normal fluctuation."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Figures:
-    """A process at one moment."""
+    """The measurements of a process at one moment."""
 
     at_s: float
     rss_bytes: int
@@ -24,11 +24,11 @@ class Figures:
     sockets: int
     files: int
     entries: int = 0
-    """That its node has applied."""
+    """The last index of its node's log."""
     log_entries: int = 0
-    """That are in its node's log."""
+    """The number of entries in its node's log."""
     log_bytes: int = 0
-    """Of the log's files."""
+    """The size of the log's files."""
 
     def __str__(self) -> str:
         return (
@@ -37,7 +37,7 @@ class Figures:
 
 
 def figures_of(pid: int) -> Figures:
-    """Look at a process."""
+    """Measure a process."""
     process = pathlib.Path(f"/proc/{pid}")
     resident_pages = int((process / "statm").read_text().split()[1])
     descriptors: list[str] = []
@@ -50,7 +50,7 @@ def figures_of(pid: int) -> Figures:
 
 
 def check_memory(samples: list[Figures]) -> tuple[str, bool]:
-    """Say how memory grew over the second half, and whether that is nothing."""
+    """Describe the growth of memory over the second half, and return whether it is within the tolerance."""
     half = samples[len(samples) // 2 :]
     began, ended = half[0], half[-1]
     seconds, entries = ended.at_s - began.at_s, ended.entries - began.entries

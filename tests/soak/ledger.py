@@ -1,4 +1,4 @@
-"""What became of a very large number of commands, one bit for each."""
+"""A compact set of a very large number of commands, with one bit for each."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Ledger:
         return sum(int.from_bytes(bits).bit_count() for bits in self._bits.values())
 
     def __sub__(self, other: Ledger) -> list[str]:
-        """Name the commands that are here and not there."""
+        """Return the commands that are in this ledger and not in `other`."""
         return [name for name in self._names() if not other._holds(name)]
 
     def __and__(self, other: Ledger) -> list[str]:
@@ -33,12 +33,12 @@ class Ledger:
         return [name for name in self._names() if other._holds(name)]
 
     def dump(self) -> dict[str, str]:
-        """Return it as what JSON can carry."""
+        """Return the ledger in a form that JSON can encode."""
         return {incarnation: bits.hex() for incarnation, bits in sorted(self._bits.items())}
 
     @classmethod
     def load(cls, dumped: dict[str, str]) -> Ledger:
-        """Return what was dumped."""
+        """Return the ledger that `dump` has encoded."""
         ledger = cls()
         ledger._bits.update((incarnation, bytearray.fromhex(bits)) for incarnation, bits in dumped.items())
         return ledger

@@ -1,4 +1,4 @@
-"""The way to a node: a proxy that can hold up what it carries, or break the connections. It needs no privileges."""
+"""A proxy in front of a node that can stall or break its connections. It needs no privileges."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ class Link:
         await asyncio.gather(*self._carrying, return_exceptions=True)
 
     def stall(self) -> None:
-        """Carry nothing; what has been accepted waits."""
+        """Stop forwarding. Received data waits."""
         self._open.clear()
 
     def heal(self) -> None:
-        """Carry again."""
+        """Resume forwarding."""
         self._open.set()
 
     def cut(self) -> None:
@@ -54,7 +54,7 @@ class Link:
         try:
             await self._carry(reader, writer)
         except asyncio.CancelledError:
-            pass  # it was cut; to the server that is no fault
+            pass  # cut on purpose: the server must not log an error
         finally:
             self._carrying.discard(task)
             writer.transport.abort()
@@ -65,7 +65,7 @@ class Link:
             ways = [self._pump(reader, there_writer), self._pump(there_reader, writer)]
             tasks = [asyncio.create_task(way) for way in ways]
             try:
-                # One end is the end of both: the nodes never close half a connection.
+                # When one direction ends, end both: nodes never half-close a connection.
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             finally:
                 for task in tasks:

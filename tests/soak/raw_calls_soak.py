@@ -1,7 +1,7 @@
 """Any call of `aioraft.raw`, with any arguments, for an hour: `make raw-calls`.
 
-What ends the process, or never returns, shows itself here: each round prints its seed before it begins, and
-`--seed` runs that one again.
+It finds calls that crash the process or hang. Each round prints its seed before it begins, and `--seed` repeats that
+round.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=float, default=3600)
     parser.add_argument("--seed", type=int)
     options = parser.parse_args()
-    logging.disable()  # raft-rs has much to say of such messages
+    logging.disable()  # raft-rs logs a lot about invalid messages
     if options.seed is not None:
         run(options.seed)
         sys.exit()

@@ -2,9 +2,9 @@
 
     make soak SECONDS=3600
 
-Node 1 is frozen, held up and cut off like the others, but never killed: its memory, threads and descriptors tell of
-leaks. All take snapshots, a few in a minute. Ends with status 1 if its memory or its log grows, if a thread, a socket
-or a snapshot's file is left over, or if a command was lost or doubled.
+Node 1 is frozen, stalled and cut off like the others, but never killed, so its memory, threads and descriptors reveal
+leaks. All nodes take a few snapshots a minute. The exit status is 1 if node 1's memory or log grows, if a thread, a
+socket or a snapshot file is left over, or if a command was lost or applied twice.
 """
 
 from __future__ import annotations
@@ -36,16 +36,16 @@ from soak_node import LEFT  # noqa: E402
 
 WORKERS = 6
 SAMPLES = 600
-"""In a whole run, at most one a second."""
+"""The number of samples in a whole run. At most one is taken each second."""
 SETTINGS = {
     "propose_timeout": 20.0,
-    "entry_cache_bytes": 1024 * 1024,  # full soon, so that it does not look like growth
+    "entry_cache_bytes": 1024 * 1024,  # fills early, so that it does not look like growth
     "max_unapplied_bytes": 1024 * 1024,
     "snapshot_entries": 2000,
     "snapshot_trail": 500,
 }
 LOG_ENTRIES_MAX = 10 * (2000 + 500)
-"""In the log of a node: it is kept for a minute for a follower that is on its way back, and most faults are shorter."""
+"""The limit for a node's log. A leader keeps entries for a minute for an absent follower; most faults are shorter."""
 STRANGE = (
     b"",
     b"\0",
@@ -56,7 +56,7 @@ STRANGE = (
 
 
 class Soaked(Processes):
-    """The processes, and bits for what became of their commands."""
+    """The processes, and ledgers of their commands' outcomes."""
 
     program = HERE / "soak_node.py"
     deadline_s = 120.0  # a restart applies the whole log again, on a machine that may be busy
@@ -80,7 +80,7 @@ class Soaked(Processes):
 
 
 class Faults:
-    """Brings faults over the processes until it is to cease; each kind by itself, at random moments."""
+    """Injects faults until `cease` is called. Each kind occurs independently, at random moments."""
 
     def __init__(self, processes: Soaked, links: list[Link], listening: dict[int, str], chance: random.Random) -> None:
         self.happened: collections.Counter[str] = collections.Counter()
@@ -91,11 +91,11 @@ class Faults:
         self._over = asyncio.Event()
 
     def cease(self) -> None:
-        """Mend what is broken, and bring no more."""
+        """End the current faults, and inject no more."""
         self._over.set()
 
     async def bring(self) -> None:
-        """Run until `cease`, or until a process does what it must not."""
+        """Run until `cease`, or until a process misbehaves."""
         async with asyncio.TaskGroup() as tasks:
             for fault, rarely_s in ((self.end, 40.0), (self.freeze, 12.0), (self.disconnect, 8.0), (self.intrude, 2.0)):
                 tasks.create_task(self._again_and_again(fault, rarely_s))
@@ -130,7 +130,7 @@ class Faults:
         return how
 
     async def freeze(self) -> str:
-        """Stop a process where it stands, and let it go on."""
+        """Freeze a process with SIGSTOP for a while."""
         frozen = self._random.choice(self._processes.running)
         frozen.send_signal(signal.SIGSTOP)
         try:
@@ -141,7 +141,7 @@ class Faults:
         return "frozen"
 
     async def disconnect(self) -> str:
-        """Hold up or break what goes to one node, or to all."""
+        """Stall or break the connections to one node, or to all."""
         links = self._random.choice([*([link] for link in self._links), self._links])
         if self._random.random() < 0.5:
             for link in links:
@@ -157,9 +157,9 @@ class Faults:
         return "held up"
 
     async def intrude(self) -> str:
-        """Come as a stranger, talk nonsense or nothing, and stay for a while."""
+        """Open connections to a node, send garbage or nothing, and keep them open for a while."""
         host, port = self._random.choice(list(self._listening.values())).rsplit(":", 1)
-        with contextlib.suppress(OSError):  # it may be down, and it may hang up at once
+        with contextlib.suppress(OSError):  # the node may be down, or may close the connection at once
             connections = [await asyncio.open_connection(host, int(port)) for _ in range(self._random.randrange(1, 10))]
             for _, writer in connections:
                 writer.write(self._random.choice(STRANGE))
@@ -180,7 +180,7 @@ class Soak:
         self._steady = processes.all[0]
 
     async def run(self) -> list[str]:
-        """Return what is wrong."""
+        """Run the faults and the checks, and return the problems found."""
         await self._processes.ask(self._processes.all, "load", in_flight=WORKERS)
         calm = await self._sample()
         bringing = asyncio.create_task(self._faults.bring())
@@ -240,7 +240,7 @@ class Soak:
                 say(f"          node {process.incarnation:<6} {figures_of(process.pid)}")
 
     async def _count(self) -> list[str]:
-        """Compare what the replicas hold with what the proposers were told."""
+        """Compare what the replicas have applied with the results that the proposers got."""
         reports = await self._processes.ask(self._processes.all, "report")
         problems = []
         for report in reports:
@@ -257,13 +257,13 @@ class Soak:
         return problems
 
     async def _look_for_leftovers(self, calm: Figures) -> list[str]:
-        """Threads and sockets of the process that lived through it all must come back to what they were."""
+        """Check that node 1 has no more threads and sockets than before the faults, and no snapshot files are left."""
         deadline = time.monotonic() + 60.0
         while (now := figures_of(self._steady.pid)).threads > calm.threads or now.sockets > calm.sockets:
             if time.monotonic() > deadline:
                 return [f"node 1 had {calm} before the faults, and has {now} a minute after them"]
             await asyncio.sleep(0.5)
-        # The newest, and what has come of one that was not needed after all, until the next one is taken.
+        # Two files are allowed: the newest snapshot, and part of an unneeded one, which stays until the next snapshot.
         while any(len(files) > 2 for files in self._snapshot_files().values()):
             if time.monotonic() > deadline:
                 return [f"snapshots' files are left over: {self._snapshot_files()}"]
@@ -271,7 +271,7 @@ class Soak:
         return []
 
     def _snapshot_files(self) -> dict[int, list[str]]:
-        """Of each node."""
+        """Return the names of each node's snapshot files."""
         return {
             process.number: [file.name for file in (process.data_dir / "snapshots").iterdir()]
             for process in self._processes.all
@@ -280,7 +280,7 @@ class Soak:
 
 @contextlib.asynccontextmanager
 async def soaked(folder: pathlib.Path, chance: random.Random) -> AsyncIterator[tuple[Soaked, Faults]]:
-    """Three processes, each behind a link, and the faults that may come over them."""
+    """Run three processes, each behind a `Link`, and yield them with their `Faults`."""
     with reserved_addresses(3) as listening:
         links = [Link(address) for address in listening.values()]
         for link in links:

@@ -1,6 +1,6 @@
 """One replica of `soak.py`: a light and steady load of calls that end in every way, on an application that misbehaves.
 
-It speaks the language of `counting_node.py`.
+It is controlled with the protocol of `counting_node.py`.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from ledger import Ledger
 LEFT = "left"
 """The fate of a command whose proposer did not wait for it."""
 PAUSE_S = 0.1
-"""Between two calls of one worker, on average."""
+"""The average pause between two calls of one worker."""
 IMPATIENCE_S = 0.02
-"""How long one waits, at most, who does not wait to the end; a proposal takes a few milliseconds."""
+"""The longest wait of a caller that gives up early. A proposal takes a few milliseconds."""
 
 
 class Tally(Counts):
-    """Counts in bits, so that its size tells nothing of the node's."""
+    """Uses one bit for each command, so that its own growth does not distort the node's memory figures."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -43,7 +43,7 @@ class Tally(Counts):
         return 1 if is_new else 2
 
     def snapshot(self) -> Callable[[], bytes]:
-        # Said at once, and put together in a thread.
+        # Capture the state now, and serialise it in a thread.
         state = (self.last_index, self._sequence.length, self._sequence.chain.hex(), self.applied.dump())
         return lambda: json.dumps(state).encode()
 
@@ -57,7 +57,7 @@ class Tally(Counts):
 
 
 class Disturbed(Replica):
-    """Proposes, reads and watches without pause, and seldom waits for the end."""
+    """Proposes, reads and watches continuously, and often abandons its calls."""
 
     padding_bytes = (0, 20, 200)
 
@@ -100,7 +100,7 @@ class Disturbed(Replica):
         await asyncio.sleep(self._random.uniform(0, 2 * PAUSE_S))
 
     async def _propose_somehow(self) -> bool:
-        """Propose a command, or a few, and note what became of them; False when this node takes no more."""
+        """Propose one or several commands and record their outcomes. Return False once the node has stopped."""
         commands = [self._next_command() for _ in range(self._random.choice((1, 1, 1, 5)))]
         datas = [command for _, command in commands]
         deadline_s = self._random.choice((20.0, 20.0, 20.0, self._moment_s()))
@@ -122,7 +122,7 @@ class Disturbed(Replica):
     def _moment_s(self) -> float:
         return self._random.uniform(0, IMPATIENCE_S)
 
-    # Ways to wait; who leaves raises TimeoutError
+    # Ways to wait for a call. Those that give up raise TimeoutError.
 
     async def _somehow(self, call: Awaitable[Any]) -> Any:
         (way,) = self._random.choices(list(self._ways), list(self._ways.values()))
@@ -159,7 +159,7 @@ class Disturbed(Replica):
     # Disturbances
 
     async def _read_on(self) -> None:
-        """Read everything once, however often the wait for it is cancelled."""
+        """Read each committed entry exactly once, however often the wait is cancelled."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._moment_s()):
                 try:
@@ -169,13 +169,13 @@ class Disturbed(Replica):
                     self._start_over(error)
 
     def _start_over(self, error: aioraft.Compacted) -> None:
-        """Go on behind what the state machine holds, as the error says that one can."""
+        """After `Compacted`, continue reading from the state machine's last index."""
         assert error.restart <= self._tally.last_index
         self._read = self._tally.sequence_so_far()
         self._commits_read = self._node.commits(after=self._tally.last_index)
 
     async def _read_a_while(self) -> None:
-        """Come, read a little, and stop reading; a hundred that have stopped are kept."""
+        """Open `commits()`, read a little, and abandon it. The last hundred abandoned readers are kept alive."""
         back = self._random.choice((0, 10, 1000))
         commits = self._node.commits(after=max(0, self._node.status().python_applied - back))
         self._stopped_readers.append(commits)
@@ -187,7 +187,7 @@ class Disturbed(Replica):
                     last = entry.index
 
     async def _look(self) -> None:
-        """Read, and wait for a leader."""
+        """Make a read barrier or wait for a leader, with a short timeout."""
         node, deadline_s = self._node, self._moment_s()
         looks: list[Callable[[], Awaitable[Any]]] = [
             lambda: node.read_barrier(timeout=deadline_s),
@@ -198,7 +198,7 @@ class Disturbed(Replica):
             await self._somehow(self._random.choice(looks)())
 
     async def _watch(self) -> None:
-        """Watch who leads, and go away."""
+        """Iterate over `leadership()` for a moment."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._moment_s()):
                 async for _ in self._node.leadership():
@@ -214,7 +214,7 @@ class Disturbed(Replica):
                         await asyncio.get_running_loop().create_future()
 
     async def _hold(self) -> None:
-        """Hold the event loop, now and then."""
+        """Block the event loop, now and then."""
         if self._random.random() < 0.01:
             time.sleep(self._random.uniform(0, 1.5))
 
@@ -245,7 +245,7 @@ def result_of(task: asyncio.Future[Any]) -> Any:
 
 
 def fate(result: Any) -> str:
-    """Name what became of a command."""
+    """Return the name of a command's outcome."""
     if isinstance(result, aioraft.RaftError):
         return UNKNOWN if result.outcome is None else result.outcome.value
     if result == LEFT:

@@ -14,7 +14,7 @@ async def under_a_lock(node: aioraft.Node[int]) -> int:
         assert_type(grant, Grant)
         assert_type(grant.token, int)
         assert_type(grant.lost, bool)
-        return grant.token  # a lock swallows no exception, so nothing is missing behind it
+        return grant.token  # a lock suppresses no exception, so no `return` is missing after the block
 
 
 async def the_rest(node: aioraft.Node[int]) -> None:

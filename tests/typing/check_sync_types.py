@@ -62,7 +62,7 @@ def one_of_the_cluster(cluster: aioraft.sync.Calls[int]) -> int:
     with cluster.semaphore("some", 3), cluster.lock("one", timeout=5) as grant:
         assert_type(grant, Grant)
         assert_type(grant.check(), None)
-        return grant.token  # a lock swallows no exception, so nothing is missing behind it
+        return grant.token  # a lock suppresses no exception, so no `return` is missing after the block
 
 
 def the_objects(cluster: aioraft.sync.Client) -> None:

@@ -71,7 +71,7 @@ class Pod:
         self.is_ready = True
 
     async def probe(self, path: str) -> int | None:
-        """Its answer's status; None if nobody answers."""
+        """Return the HTTP status of a probe, or None if the connection fails."""
         self.check()
         try:
             async with self._pods.session.get(f"{self.url}{path}") as response:
@@ -80,7 +80,7 @@ class Pod:
             return None
 
     async def end(self) -> None:
-        """Have it end as a kubelet does: no Service sends it anything any more, then SIGTERM."""
+        """Stop the pod as a kubelet does: take it out of the Service, then send SIGTERM."""
         assert self._process is not None
         self.is_ready = False
         self._process.send_signal(signal.SIGTERM)
@@ -90,7 +90,7 @@ class Pod:
         self._process = None
 
     async def kill(self) -> None:
-        """Its machine fails."""
+        """Kill the pod, as if its machine had failed."""
         assert self._process is not None
         self.is_ready = False
         if self._process.returncode is None:
@@ -120,12 +120,12 @@ class Pod:
         return self._process is not None
 
     def cloudy(self) -> list[str]:
-        """What its log warns of."""
+        """Return the warnings and errors in the pod's log."""
         lines = self.log.read_text(errors="replace").splitlines()
         return [line for line in lines if CLOUDY.search(line) or FAULT.search(line)]
 
     async def members(self) -> dict[int, dict[str, Any]]:
-        """Who belongs to the cluster, as far as it knows."""
+        """Return the cluster's members, as this pod knows them."""
         client = AdminClient(f"{self.ip}:{self._pods.raft_port}", cluster="kv")
         found: Mapping[str, Any] = await asyncio.to_thread(client.members, 5.0)
         return {member["id"]: member for member in found["members"]}
@@ -168,25 +168,25 @@ class Pods:
 
     @property
     def ready(self) -> list[Pod]:
-        """To whom the Service sends requests."""
+        """The pods to which the Service sends requests."""
         return [pod for pod in self._all.values() if pod.is_ready]
 
     async def scale(self, replicas: int) -> None:
-        """Start the first so many, all at once, and wait until they are ready."""
+        """Start the first `replicas` pods, all at once, and wait until they are ready."""
         assert self.spec["podManagementPolicy"] == "Parallel"
         new = [self[ordinal] for ordinal in range(replicas) if not self[ordinal].is_running]
         await asyncio.gather(*(pod.start() for pod in new))
         await asyncio.gather(*(pod.wait_ready() for pod in new))
 
     def publish(self, pod: Pod) -> None:
-        """Have its name stand for its address, before it is ready (publishNotReadyAddresses)."""
+        """Make the pod's name resolve to its address, even before it is ready (publishNotReadyAddresses)."""
         self._published[f"{pod.name}.{self.spec['serviceName']}"] = pod.ip
         unfinished = self._names.with_suffix(".new")
         unfinished.write_text("".join(f"{name} {address}\n" for name, address in self._published.items()))
         unfinished.rename(self._names)
 
     def environment(self, pod: Pod) -> dict[str, str]:
-        """What the manifest sets for this pod, at the ports of this test."""
+        """Return the environment that the manifest sets for this pod, with the ports of this test."""
         fields = {"metadata.name": pod.name, "status.podIP": pod.ip}
         values: dict[str, str] = {}
         for variable in self.container["env"]:
@@ -211,7 +211,7 @@ class Pods:
         return int(port)
 
     async def lose(self, pod: Pod) -> None:
-        """Its machine fails, and its volume with it."""
+        """Kill the pod and delete its volume."""
         await pod.kill()
         shutil.rmtree(pod.volume)
 
@@ -221,7 +221,7 @@ class Pods:
 
 
 def make_session() -> ClientSession:
-    """For requests each on a connection of its own: a Service chooses a pod for each connection."""
+    """Return a session with a new connection for each request: a Service chooses a pod for each connection."""
     return ClientSession(connector=TCPConnector(force_close=True))
 
 

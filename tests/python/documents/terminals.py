@@ -1,4 +1,4 @@
-"""A program of a document, run three times as its command says, at addresses that the system chose."""
+"""Runs a document's program in three processes, with the document's command and on free ports."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _INTERRUPTED: weakref.WeakSet[asyncio.subprocess.Process] = weakref.WeakSet()
 async def running(
     document: str, program: str, script: str, folder: pathlib.Path
 ) -> AsyncIterator[list[asyncio.subprocess.Process]]:
-    """Run the document's command for the three of them."""
+    """Run the document's command for nodes 1, 2 and 3."""
     command = next(command for command in commands(document) if command.endswith(f"python {script} 1"))
     async with running_three(command, program, folder) as processes:
         yield processes
@@ -32,9 +32,10 @@ async def running(
 def interrupt(process: asyncio.subprocess.Process) -> None:
     """Press Ctrl-C for a process that may just have ended by itself. Does nothing the second time.
 
-    A second Ctrl-C raises KeyboardInterrupt wherever the event loop is, and what that was about to do is lost.
+    A second Ctrl-C would raise KeyboardInterrupt anywhere in the event loop, and the loop's pending work would be lost.
 
-    `process.send_signal` looks first whether it has, and so takes its exit status away from asyncio, which then says 255.
+    `process.send_signal` is not used: it first polls the process, which takes the exit status away from asyncio.
+    asyncio then reports 255.
     """
     if process in _INTERRUPTED:
         return
@@ -47,7 +48,7 @@ def interrupt(process: asyncio.subprocess.Process) -> None:
 async def running_three(
     command: str, program: str, folder: pathlib.Path
 ) -> AsyncIterator[list[asyncio.subprocess.Process]]:
-    """Run the command, which is for the first of them, for all three; they must end well when they are interrupted."""
+    """Run node 1's command for all three nodes. They must exit cleanly when they are interrupted."""
     script = shlex.split(command)[1]
     with reserved_addresses(3) as members:
         for number, address in members.items():

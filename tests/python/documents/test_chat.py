@@ -20,7 +20,7 @@ COMMAND = "python examples/chat.py 1"
 
 @contextlib.asynccontextmanager
 async def chatting(folder: pathlib.Path, urls: dict[int, str]) -> AsyncIterator[list[asyncio.subprocess.Process]]:
-    """Run the example three times, with web servers at these URLs. Those that are not killed must end well."""
+    """Run the example three times, with web servers at these URLs. Processes that are not killed must exit cleanly."""
     program = CHAT
     with reserved_addresses(3) as members:
         ports = {number: int(url.rpartition(":")[2]) for number, url in urls.items()}

@@ -1,4 +1,4 @@
-"""examples/compose: what its file says fits together. No container is started."""
+"""examples/compose: its settings are consistent. No container is started."""
 
 from __future__ import annotations
 

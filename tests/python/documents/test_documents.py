@@ -1,4 +1,4 @@
-"""Whatever the documents show is run by a test of their own, or checked here: `ONLY_CHECKED` says what, and why.
+"""Every code block in the documents is either run by the document's own test, or checked here (`ONLY_CHECKED`).
 
 A block that nothing runs or checks fails `test_every_block_is_run_or_checked`.
 """
@@ -24,7 +24,7 @@ DOCUMENTS = sorted(str(path.relative_to(ROOT)) for path in PAGES)
 
 
 def run_elsewhere() -> set[tuple[str, str]]:
-    """Return each document and language whose blocks a test takes, with `blocks` or `commands`."""
+    """Return each document and language whose blocks a test reads with `blocks` or `commands`."""
     found = set()
     for path in pathlib.Path(__file__).parents[1].rglob("test_*.py"):
         text = path.read_text()
@@ -86,10 +86,10 @@ ONLY_CHECKED: tuple[tuple[str, Callable[[str], None], str], ...] = (
     (".ci/run", nothing, "it is what runs this"),
     (".venv/bin/python benches/", nothing, "measurements take a quiet machine; test_benches.py runs parts of them"),
 )
-"""How commands begin that no document's own test runs, what is checked of them, and why it is no more."""
+"""Commands that no document's test runs: their prefix, the check made instead, and why they are not run."""
 
 PICTURES = ("", "text")
-"""Fences without a language show what something looks like; so do the lines between commands that begin with `$`."""
+"""The languages of fences that hold only output or diagrams. Lines between `$` commands are output too."""
 
 
 def shown(document: str) -> list[tuple[str, str]]:
@@ -112,7 +112,7 @@ def test_every_block_is_run_or_checked(document: str, monkeypatch: pytest.Monkey
             continue
         assert language in ("sh", "console"), f"nothing runs or checks this:\n{block}"
         for command in commands_in(block):
-            if command.startswith("export AIORAFT_"):  # which the commands below it need
+            if command.startswith("export AIORAFT_"):  # later commands need these variables
                 for variable in command.split()[1:]:
                     monkeypatch.setenv(*variable.split("=", 1))
                 continue
@@ -122,15 +122,15 @@ def test_every_block_is_run_or_checked(document: str, monkeypatch: pytest.Monkey
 
 
 def commands_in(block: str) -> list[str]:
-    """Return its commands: all lines, or those behind a prompt where there are such."""
+    """Return a block's commands: the lines with a `$` prompt, or all lines if none has one."""
     lines = [re.sub(r"\s+#\s.*", "", line).strip() for line in block.splitlines()]
     prompted = [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
     return [line.removesuffix(" &") for line in prompted or lines if line]
 
 
-@pytest.mark.nightly  # `make verify` runs it too, with all else that mypy reads
+@pytest.mark.nightly  # `make verify` runs it too, with the other mypy checks
 def test_the_programs_hold_their_types(tmp_path: pathlib.Path) -> None:
-    """All at once, since that is what takes the time; the tutorial's import each other, and have their own test."""
+    """One mypy run checks all programs, to save time. The tutorial's import each other, and have their own test."""
     programs: dict[str, str] = {}
     for document, language in RUN_ELSEWHERE:
         if language == "python" and document not in ("docs/tutorial.md", "docs/kubernetes.md"):

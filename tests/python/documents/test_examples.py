@@ -78,7 +78,7 @@ async def test_three_counters_count_together(tmp_path: pathlib.Path) -> None:
     async with running_three(command, program, tmp_path) as processes:
         told = await asyncio.gather(*(read(process, 2) for process in processes))
     counts = [int(line) for lines in told for line in lines]
-    assert len(set(counts)) == 6  # no two of them were told the same number
+    assert len(set(counts)) == 6  # no two calls got the same number
 
 
 @pytest.mark.asyncio
@@ -88,7 +88,7 @@ async def test_what_a_killed_worker_had_is_done_by_another(tmp_path: pathlib.Pat
 
 
 async def work_through_jobs(folder: pathlib.Path, port: int) -> None:
-    """Three workers have four jobs, and one of them is killed at its first."""
+    """Three workers share four jobs, and one worker is killed during its first job."""
     jobs = ["wash", "dry", "fold", "iron"]
     workers = [
         await asyncio.create_subprocess_exec(
@@ -299,7 +299,7 @@ def test_hypothesis_finds_nothing_wrong_with_the_stock(pytester: pytest.Pytester
 
 
 def processes_in(folder: pathlib.Path) -> list[str]:
-    """The processes that work there."""
+    """Return the ids of the processes whose working directory is `folder`."""
     found = []
     for process in pathlib.Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # it has just ended, or is another user's

@@ -1,4 +1,4 @@
-"""docs/groups.md: its program prints what it says, and its tables name what there is."""
+"""docs/groups.md: its program prints what the page says, and the names in its tables exist."""
 
 from __future__ import annotations
 

@@ -27,14 +27,14 @@ from processes import CROWDED, DEADLINE_S, make_random
 
 FILES = ("statefulset.yaml", "networkpolicy.yaml")
 OLDEST = "1.32"
-"""Of Kubernetes, for which the manifests are checked, besides the newest whose schemas are here."""
+"""The oldest Kubernetes version whose schemas are checked. The newest available one is checked too."""
 EXPECTED = re.compile(
     r"without TLS \(insecure=True\)"  # as the manifest says
     r"|connection to node \d+ lost"  # of a pod that ends
-    r"|the cluster is not formed yet"  # on a machine that takes its time
+    r"|the cluster is not formed yet"  # on a slow machine
     rf"|{CROWDED.pattern}"
 )
-"""What a pod's log may warn of. Where nothing was killed, nothing is lost, either."""
+"""The warnings that a pod's log may contain."""
 
 
 @pytest.mark.parametrize("version", [OLDEST, kubernetes_validate.latest_version()])
@@ -106,7 +106,7 @@ def test_the_document_shows_what_the_program_has() -> None:
 
 
 def test_the_program_runs_with_a_manifest_that_has_no_place_for_operators() -> None:
-    """As the first one that was released."""
+    """The first released manifest does not set `ADMIN_LISTEN`."""
     admin_address = runpy.run_path(str(ROOT / "examples/kubernetes/app.py"))["admin_address"]
     assert admin_address({}) == ("127.0.0.1", 9400)
     assert admin_address({"ADMIN_LISTEN": "0.0.0.0:9500"}) == ("0.0.0.0", 9500)
@@ -120,7 +120,7 @@ async def pods(tmp_path: pathlib.Path) -> AsyncIterator[Pods]:
     if not can_build_shim():
         pytest.skip("names that are resolved anew need Linux and a C compiler")
     with contextlib.ExitStack() as stack:
-        # While they are held, the system gives these ports to nobody.
+        # While these sockets are bound, the system assigns their ports to no other socket.
         held = [stack.enter_context(socket.socket()) for _ in range(3)]
         for one in held:
             one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -135,7 +135,7 @@ async def pods(tmp_path: pathlib.Path) -> AsyncIterator[Pods]:
 
 
 def pod_annotations() -> dict[str, str]:
-    """Where Prometheus finds a pod's metrics."""
+    """Return the annotations by which Prometheus finds a pod's metrics."""
     found: dict[str, str] = stateful_set()["spec"]["template"]["metadata"]["annotations"]
     return found
 
@@ -158,7 +158,7 @@ class Clients:
             self._is_over = True
 
     async def more(self, count: int) -> None:
-        """Wait for so many more answers."""
+        """Wait for `count` more answered writes."""
         goal = len(self.written) + count
         async with asyncio.timeout(DEADLINE_S):
             while len(self.written) < goal:
@@ -175,12 +175,12 @@ class Clients:
                     if response.status != 200:
                         self.failed.append(f"{key} through {pod.name}: {response.status} {await response.text()}")
             except ClientConnectorError:
-                continue  # a Service may send a connection to a pod that has just gone; nothing was asked
+                continue  # a Service may route to a pod that has just gone; no request was sent
             self.written[key] = value
             number += 1
 
     async def check(self) -> None:
-        """Every write is there, on every pod."""
+        """Check that no write has failed, and that every ready pod has a sample of the writes."""
         assert not self.failed
         for pod in self._pods.ready:
             for key in list(self.written)[:: max(1, len(self.written) // 20)]:
@@ -189,7 +189,7 @@ class Clients:
 
 
 async def settled(pod: Pod, done: Callable[[dict[int, dict[str, Any]]], bool]) -> dict[int, dict[str, Any]]:
-    """Wait until the members are as they should be."""
+    """Wait until the pod's members satisfy `done`, and return them."""
     async with asyncio.timeout(DEADLINE_S):
         while not done(members := await pod.members()):
             await asyncio.sleep(0.05)
@@ -197,7 +197,7 @@ async def settled(pod: Pod, done: Callable[[dict[int, dict[str, Any]]], bool]) -
 
 
 def votes(count: int) -> Callable[[dict[int, dict[str, Any]]], bool]:
-    """So many members, each of which votes and has its name."""
+    """Return a condition: there are `count` members, and each is a voter with its own name."""
 
     def are_there(members: dict[int, dict[str, Any]]) -> bool:
         named = {member["metadata"].get("name") for member in members.values() if member["votes"]}
@@ -212,7 +212,7 @@ def id_of(name: str, members: dict[int, dict[str, Any]]) -> int:
 
 
 def warned(pods: Pods) -> dict[str, list[str]]:
-    """What the pods' logs warn of, beyond what belongs to it."""
+    """Return the unexpected warnings in the pods' logs."""
     found = {
         pod.name: [line for line in pod.cloudy() if not EXPECTED.search(line)]
         for pod in map(pods.__getitem__, range(4))
@@ -278,12 +278,12 @@ async def test_a_rolling_update_beside_a_pod_that_is_not_ready_stops_writes_and_
     async with pods.session.put(f"{pods[1].url}/keys/a", data="1") as response:
         assert response.status == 200
     await pods[0].kill()
-    await pods[2].end()  # which Kubernetes does with podManagementPolicy: Parallel
+    await pods[2].end()  # as Kubernetes does with podManagementPolicy: Parallel
     async with asyncio.timeout(DEADLINE_S):
         while await pods[1].probe("/readyz") == 200:
             await asyncio.sleep(0.05)
     await pods[2].start()
-    await pods[2].wait_ready()  # with the one that is left it is a majority
+    await pods[2].wait_ready()  # pods 1 and 2 are a majority
     async with pods.session.get(f"{pods[2].url}/keys/a") as response:
         assert await response.text() == "1"
     for path, text in ((pod_annotations()["prometheus.io/path"], "aioraft_is_leader"), ("/", "<!doctype html>")):

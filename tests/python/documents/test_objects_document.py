@@ -37,7 +37,7 @@ def test_both_versions_of_a_score() -> None:
 
 
 def test_the_simulation(raft_simulation: RaftSimulation) -> None:
-    """With the state machine and the command that stand in the text."""
+    """Uses the state machine and the command from the page's text."""
     text = (ROOT / "docs/objects.md").read_text(encoding="utf-8")
     machine, command = re.findall(r"`(lambda: Objects[^`]+|Dict\S+\.encode[^`]+)`", text)
     names = {"Dict": Dict, "Objects": Objects}

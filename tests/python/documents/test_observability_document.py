@@ -1,4 +1,4 @@
-"""docs/observability.md: its programs do what it says, and its tables name what there is."""
+"""docs/observability.md: its programs do what the page says, and the names in its tables exist."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def test_watching_a_node(capsys: pytest.CaptureFixture[str]) -> None:
         (node,) = cluster.nodes
         await node.ready()
         watching = asyncio.create_task(run(WATCH)["watch"](node, 0.2))
-        await asyncio.sleep(0)  # the watch has had its first look
+        await asyncio.sleep(0)  # let `watch` take its first sample
         await node.propose(b"1")
         said = ""
         while not said:

@@ -26,7 +26,7 @@ DEADLINE = 60.0
 
 
 class Walk:
-    """The operator: terminals, and the addresses that the documentation's stand for."""
+    """Acts as the operator: runs the page's commands, with free ports in place of the page's."""
 
     def __init__(self, path: pathlib.Path) -> None:
         self.path = path
@@ -77,7 +77,7 @@ class Walk:
         node.communicate(timeout=DEADLINE)
 
     def command(self, arguments: list[str]) -> None:
-        """Run it; what depends on a leader is asked again until there is one."""
+        """Run an `aioraft` command. If it needs a leader, retry until there is one."""
         until = time.monotonic() + DEADLINE
         while True:
             done = subprocess.run(
@@ -130,7 +130,7 @@ def chapters(title: str) -> list[list[str]]:
 
 
 def for_node(number: int, chapter: list[str]) -> list[str]:
-    """Return commands that are shown for one node for another one."""
+    """Rewrite the commands that the page shows for one node, so that they apply to node `number`."""
     lines = [re.sub(r"(\.py|node|promote) \d", rf"\1 {number}", line) for line in chapter]
     return [re.sub(r"add (\S+)\d --id \d", rf"add \g<1>{number} --id {number}", line) for line in lines]
 
@@ -169,7 +169,7 @@ def test_everything_is_lost_and_restored(three: Walk) -> None:
     assert three.add(3, 6) == 11
     three.all_of(lose)
     three.all_of(restore)
-    assert three.add(1, 0) == 5  # what came behind the backup is lost
+    assert three.add(1, 0) == 5  # writes after the backup are lost
     three.all_of(grow)
     three.all_of(for_node(3, grow))
     assert [three.add(number, 1) for number in (1, 2, 3)] == [6, 7, 8]
@@ -184,7 +184,7 @@ def test_the_line_of_cron_makes_a_backup(walk: Walk) -> None:
     assert alone != start
     walk.all_of([alone])
     line = line.replace("/var/backups", str(walk.path)).replace("127.0.0.1:7400", "127.0.0.1:7401")
-    line = line.replace("--cluster shop", "--cluster demo").replace("\\%", "%")  # which cron does
+    line = line.replace("--cluster shop", "--cluster demo").replace("\\%", "%")  # cron removes this backslash
     assert walk.add(1, 5) == 5
     for _ in range(2):
         script = f'aioraft() {{ "{sys.executable}" -m aioraft "$@"; }}; {walk.here(line)}'

@@ -1,4 +1,4 @@
-"""SIGTERM ends each example in good order, also as process 1, which ignores what it has no handler for: in a container."""
+"""SIGTERM ends each example cleanly, also as PID 1 of a container, which ignores signals that have no handler."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from documents import ROOT
 from processes import DEADLINE_S, FAULT
 
 ISOLATED = ("unshare", "--pid", "--net", "--fork", "--mount-proc")
-"""A program's own processes and network: it is process 1, and its ports are free."""
+"""Gives a program its own PID and network namespaces: it is PID 1, and all ports are free."""
 PRELUDE = """
 import fcntl, os, socket, struct, sys
 with socket.socket() as any_one:  # loopback is down in a new network
@@ -40,7 +40,7 @@ EXAMPLES = [
         )
     ),
 ]
-"""Each program that goes on until it is ended, and the directory by which it is seen to run."""
+"""Each program that runs until it is stopped, and a directory whose existence shows that it has started."""
 
 
 def can_isolate() -> bool:

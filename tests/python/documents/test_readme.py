@@ -1,4 +1,4 @@
-"""README.md: its programs do what it says, and its commands are there."""
+"""README.md: its programs do what it says, and its commands are tested."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/recipes.md: its programs do what it says, also when the node at work is killed, and its tables name what is there."""
+"""docs/recipes.md: its programs work, also when the working node is killed, and the names in its tables exist."""
 
 from __future__ import annotations
 
@@ -43,9 +43,9 @@ async def test_what_becomes_of_a_report_when_the_node_that_writes_it_is_killed(t
         await processes.start()
         await first.ask("lock")
         after = {way: await answer for way, answer in asked.items()}
-        assert after.pop("timer") not in (None, begun.pop("timer"))  # the next one
+        assert after.pop("timer") not in (None, begun.pop("timer"))  # the timer's next tick
         assert after == begun | {"claim": None}
-        assert await third.ask("write", way="lock", stays=False) is None  # it is written
+        assert await third.ask("write", way="lock", stays=False) is None  # the report is already written
 
 
 @pytest.mark.asyncio
@@ -71,7 +71,7 @@ async def test_apscheduler_runs_on_one_node_and_goes_on_on_another(raft_cluster:
 
 
 def test_the_tables_name_what_is_there() -> None:
-    """What stands in the column of aioraft can be called as it stands there."""
+    """The calls in the tables' aioraft column are valid as written."""
     text = (ROOT / "docs/recipes.md").read_text(encoding="utf-8")
     cells = re.findall(r"^\| .+? \| (.*?) ?\| .*\|$", text[text.index("## From ") :], re.MULTILINE)
     expressions = [expression for cell in cells for expression in re.findall(r"`([^`]+)`", cell)]

@@ -165,7 +165,7 @@ TESTS: dict[str, tuple[str, ...]] = {
     ),
     "`members=` differs from the members in the log": ("test_members_only_bootstrap_after_that_the_log_knows_better",),
 }
-"""By the first column of the page."""
+"""The tests of each fault, by the text in the first column of the page's tables."""
 
 DESCRIBED_ELSEWHERE: dict[str, tuple[str, ...]] = {
     "a write or fsync fails, or the log cannot be read": (

@@ -1,4 +1,7 @@
-"""Files for other programs that are not run here follow those programs' schemas; `make verify` has a linter besides."""
+"""Configuration files of programs that are not run here follow those programs' schemas.
+
+`make verify` also runs a linter on the workflows.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ def errors_in(content: dict[Any, Any], schema: str) -> list[str]:
 @pytest.mark.parametrize("file", FILES)
 def test_it_follows_the_schema(file: str) -> None:
     content = yaml.safe_load((ROOT / file).read_text())
-    # YAML 1.1 takes the key `on` for a truth.
+    # YAML 1.1 reads the key `on` as the boolean True.
     content = {"on" if key is True else key: value for key, value in content.items()}
     assert errors_in(content, FILES[file]) == []
     assert errors_in(content | {"jbos": {}}, FILES[file]) != []

@@ -1,4 +1,4 @@
-"""docs/serve.md: its commands are answered, its program runs, and so do three nodes with its file."""
+"""docs/serve.md: its commands and its program work, and three nodes run with its configuration file."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Served]]:
 
 
 def here(text: str, served: list[Served]) -> str:
-    """Put the addresses of the test in the place of the document's."""
+    """Replace the document's addresses with those of the test."""
     for one in served:
         text = text.replace(f"http://127.0.0.1:800{one.number}", one.url)
         text = text.replace(f"127.0.0.1:740{one.number}", one.address)
@@ -42,7 +42,7 @@ def here(text: str, served: list[Served]) -> str:
 def test_the_commands_are_answered(served: list[Served]) -> None:
     install, serve, *rest = commands(DOCUMENT)
     assert (install, serve) == ("pip install '.[cli]'", "aioraft serve --id 1")  # the nodes that run have the same file
-    assert rest.pop(-2) == "aioraft serve --config node.toml"  # below
+    assert rest.pop(-2) == "aioraft serve --config node.toml"  # tested below
     said: list[str] = []
     for line in rest:
         program, *arguments = shlex.split(here(line, served))

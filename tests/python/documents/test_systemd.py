@@ -1,4 +1,4 @@
-"""The example for systemd: the unit is one, and fits what `aioraft serve` does."""
+"""The example for systemd: the unit file is valid, and matches the behaviour of `aioraft serve`."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ def folder(tmp_path: pathlib.Path) -> pathlib.Path:
     return tmp_path
 
 
-@pytest.mark.nightly  # `make verify` runs it too, with all else that mypy reads
+@pytest.mark.nightly  # `make verify` runs it too, with the other mypy checks
 def test_its_programs_hold_their_types(tmp_path: pathlib.Path) -> None:
     check_programs(FILES, tmp_path)
 
@@ -70,7 +70,7 @@ def test_it_can_be_followed_in_one_terminal(folder: pathlib.Path) -> None:
 
 
 def paste(commands: str, folder: pathlib.Path) -> str:
-    """Run them in one shell, with whatever they leave in the background; return what stands in the terminal then."""
+    """Run the commands in one shell, including their background jobs, and return the output."""
     shell = subprocess.Popen(
         ["bash", "-c", commands], cwd=folder, stdout=subprocess.PIPE, text=True, start_new_session=True
     )

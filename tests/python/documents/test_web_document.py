@@ -1,4 +1,4 @@
-"""docs/web.md: its commands work, its events have the fields that there are, and errors have the status it names."""
+"""docs/web.md: its commands work, and the documented event fields and error statuses are the real ones."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_the_statuses_of_errors() -> None:
 
 
 def fields(example: Any) -> Any:
-    """The names in an object, and in those inside."""
+    """Return the field names of a JSON object and of its nested objects."""
     if isinstance(example, list):
         return fields(example[0]) if example else None
     return {name: fields(value) for name, value in example.items()} if isinstance(example, dict) else None

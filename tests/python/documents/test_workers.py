@@ -29,7 +29,7 @@ SERVERS = {
         *("-b", "127.0.0.1:{port}"),
     ],
 }
-"""How the example says that its workers are started."""
+"""The arguments with which the example says to start its workers."""
 
 
 @contextlib.asynccontextmanager
@@ -54,7 +54,7 @@ async def test_killed_workers_and_a_killed_node_cost_no_hit(server: str, tmp_pat
     program = str(EXAMPLES / "workers.py")
     async with contextlib.AsyncExitStack() as stack:
         web_port = stack.enter_context(reserved_ports(4))
-        environment = {"PORT": str(web_port)}  # the nodes' are those behind it
+        environment = {"PORT": str(web_port)}  # the nodes use the following ports
         serve = [part.format(port=web_port) for part in ("-m", server, *SERVERS[server])]
         nodes = [await stack.enter_async_context(running(tmp_path, environment, program, one)) for one in "123"]
         workers = await stack.enter_async_context(running(tmp_path, environment, *serve))
@@ -62,7 +62,7 @@ async def test_killed_workers_and_a_killed_node_cost_no_hit(server: str, tmp_pat
         assert workers.stdout is not None
 
         async def reporter() -> int:
-            """The worker that reports next."""
+            """Return the process id of the worker that reports next."""
             assert workers.stdout is not None
             async with asyncio.timeout(DEADLINE_S):
                 while True:
@@ -72,7 +72,7 @@ async def test_killed_workers_and_a_killed_node_cost_no_hit(server: str, tmp_pat
                         return int(found[1])
 
         async def hit() -> dict[str, Any]:
-            """Come until somebody answers; a connection may be that of a worker which was just killed."""
+            """Repeat a request until it is answered: a connection may belong to a worker that was just killed."""
             async with asyncio.timeout(DEADLINE_S):
                 while True:
                     with contextlib.suppress(ClientError):

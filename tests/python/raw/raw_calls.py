@@ -1,4 +1,4 @@
-"""Whoever calls whatever comes to mind: any method of `aioraft.raw`, with arguments that its names suggest, or worse."""
+"""Calls random methods of `aioraft.raw`, with arguments that fit the parameters' names, or with invalid ones."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ messages = st.builds(
 )
 progress = st.builds(raw.Progress, small, small)
 readies = st.builds(raw.Ready, number=small, entries=fitting, messages=st.lists(messages, max_size=1))
-"""Made by hand: no node takes one."""
+"""Readies that no node has returned, so every node refuses them."""
 
 ARGUMENTS: Final[dict[str, st.SearchStrategy[Any]]] = {
     "acked": st.dictionaries(small, unsigned, max_size=4),
@@ -106,7 +106,7 @@ ARGUMENTS: Final[dict[str, st.SearchStrategy[Any]]] = {
     "vote": st.booleans(),
     "votes": st.dictionaries(small, st.booleans(), max_size=4),
 }
-"""By the names of parameters: one that is not here is a method that this test does not know."""
+"""A strategy for each parameter name. A missing name means a new method that this test does not cover yet."""
 
 GIVEN: Final = {"ready", "change of a tracker", "context of entries"}
 
@@ -122,7 +122,7 @@ def _methods() -> Iterator[tuple[str, str, dict[str, str]]]:
         "inflights": raw.Inflights,
     }
     for place, kind in places.items():
-        for name, member in sorted(vars(kind).items()):  # which the extension module has in another order each time
+        for name, member in sorted(vars(kind).items()):  # their order differs from run to run
             if name.startswith("_"):
                 continue
             parameters: dict[str, str] = {}
@@ -139,16 +139,16 @@ def _methods() -> Iterator[tuple[str, str, dict[str, str]]]:
 
 
 CALLS: Final = tuple(_methods())
-"""Where the object is found, the name of its method or attribute, and what each argument is to be."""
+"""For each call: where to find the object, the name of the method or attribute, and the kind of each argument."""
 
 ELECTION_TICKS: Final = raw.Config(id=1).election_tick
 
 ALLOWED: Final = (raw.RawError, ValueError, KeyError, OverflowError, TypeError)
-"""Refusals. A PanicException, which no `except Exception` catches, is none."""
+"""The exceptions with which a call may be refused. PanicException, which `except Exception` misses, is not one."""
 
 
 class Replayable(Cluster):
-    """raft-rs draws election timeouts from a source that nobody can replay: here each node has one of its own."""
+    """Gives each node a fixed election timeout of its own: raft-rs' random ones cannot be replayed."""
 
     def start(self, id: int, memory: raw.MemStorage | None = None, **settings: int) -> raw.RawNode:
         ticks = ELECTION_TICKS + id
@@ -156,7 +156,7 @@ class Replayable(Cluster):
 
 
 class AnyCalls(RuleBasedStateMachine):
-    """Three nodes that work as they should until somebody interferes."""
+    """Three correctly driven nodes, with random calls in between."""
 
     @initialize(pre_vote=st.booleans(), check_quorum=st.booleans(), inflight=st.integers(1, 4))
     def begin(self, pre_vote: bool, check_quorum: bool, inflight: int) -> None:
@@ -166,7 +166,7 @@ class AnyCalls(RuleBasedStateMachine):
         self.values: dict[str, Any] = {"progress": raw.Progress(1, 2), "inflights": raw.Inflights(2)}
 
     def _renew(self, id: int) -> None:
-        """A node that has ended begins again of what it has stored, or of nothing."""
+        """Restart a node that has panicked, from its storage or else from an empty one."""
         try:
             self.cluster.nodes[id].has_ready()
         except raw.PanickedError:
@@ -230,7 +230,7 @@ class AnyCalls(RuleBasedStateMachine):
         self._go_on(lambda: self.cluster.tick(times))
 
     def _go_on(self, begin: Any) -> None:
-        """Let them work as they should; what was done to them may show now."""
+        """Drive the nodes correctly. Damage from earlier calls may show now."""
         for work in (begin, self.cluster.settle):
             try:
                 work()
@@ -246,7 +246,7 @@ NUMBERS: Final = (*range(7), 2**31, 2**63, 2**64 - 2, 2**64 - 1)
 
 
 class Liar:
-    """A storage that answers anything, now and then."""
+    """A storage that sometimes returns arbitrary answers."""
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
@@ -278,7 +278,7 @@ class Liar:
 
 
 def call_over_lies(seed: int, nodes: int) -> int:
-    """Work nodes over such storages, and count with such numbers; return how many calls were answered or refused."""
+    """Make calls with `Liar` storages and extreme numbers. Return how many were answered or refused."""
     rng = random.Random(seed)
     calls = 0
 

@@ -1,4 +1,4 @@
-"""Raw nodes that talk to each other until nobody has anything to say: no time passes but by `tick`."""
+"""Raw nodes that exchange messages until none is left. Time passes only through `tick`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ STEPS_MAX = 20_000
 
 
 class Restless(Exception):
-    """They do not fall silent: somebody has brought them into a state that cannot come about by itself."""
+    """The nodes never stop sending: a test has put them into a state that they cannot reach by themselves."""
 
 
 def entry(index: int, term: int, data: bytes = b"") -> raw.Entry:
@@ -43,7 +43,7 @@ class Cluster:
         self.wire: collections.deque[raw.Message] = collections.deque()
         self.sent: list[raw.Message] = []
         self.cut: set[int] = set()
-        """Nodes that nothing reaches, and that reach nobody."""
+        """Nodes that are cut off in both directions."""
         for id in range(1, size + 1):
             memory = raw.MemStorage(raw.ConfState(voters=list(range(1, size + 1))))
             log = list((logs or {}).get(id, ()))
@@ -53,14 +53,14 @@ class Cluster:
             self.start(id)
 
     def start(self, id: int, memory: raw.MemStorage | None = None, **settings: int) -> raw.RawNode:
-        """Start a node, or start it again, of what it has stored."""
+        """Start or restart a node from its storage."""
         memory = self.memories.setdefault(id, memory or raw.MemStorage())
         config = raw.Config(id=id, **{**self.settings, **settings})  # type: ignore[arg-type]
         self.nodes[id] = raw.RawNode(config, self.wrap(memory))
         return self.nodes[id]
 
     def handle(self, id: int) -> None:
-        """Do what a node wants done, in the order that keeps it safe."""
+        """Process a node's Ready, in the order that safety requires."""
         node, memory = self.nodes[id], self.memories[id]
         ready = node.ready()
         self.wire.extend(ready.messages)
@@ -90,7 +90,7 @@ class Cluster:
         self.memories[id].set_conf_state(self.nodes[id].apply_conf_change(kind.decode(one.data)))
 
     def settle(self) -> None:
-        """Let them talk until all is said."""
+        """Process Readies and deliver messages until none is left."""
         for _ in range(STEPS_MAX):
             for id, node in self.nodes.items():
                 if node.has_ready():
@@ -102,7 +102,7 @@ class Cluster:
         raise Restless
 
     def _deliver(self) -> bool:
-        """Carry a message, if there is one."""
+        """Deliver one message, if there is one."""
         if not self.wire:
             return False
         message = self.wire.popleft()
@@ -125,7 +125,7 @@ class Cluster:
             self.settle()
 
     def elect(self, id: int) -> raw.RawNode:
-        """Have a node lead."""
+        """Make a node the leader."""
         self.nodes[id].campaign()
         self.settle()
         assert leaders(self) == [id] or self.cut, "it did not win"
@@ -137,6 +137,6 @@ class Cluster:
         self.settle()
 
     def log(self, id: int) -> list[tuple[int, int]]:
-        """Indexes and terms of what a node has stored."""
+        """Return the index and term of each entry that a node has stored."""
         memory = self.memories[id]
         return [(one.index, one.term) for one in memory.entries(memory.first_index(), memory.last_index() + 1)]

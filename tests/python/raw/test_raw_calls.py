@@ -1,4 +1,4 @@
-"""No call ends the process, or never returns. These calls are the same each time; `make raw-calls` tries others."""
+"""No call crashes the process or hangs. These calls are the same in each run; `make raw-calls` tries others."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ def test_a_deposed_leader_answers_nobody() -> None:
     cluster.nodes[2].campaign()
     cluster.settle()
     cluster.propose(2, b"news")
-    assert cluster.nodes[1].raft.state is StateRole.LEADER  # as it believes
+    assert cluster.nodes[1].raft.state is StateRole.LEADER  # it does not know of the new leader
     cluster.nodes[1].read_index(b"who asks")
     cluster.settle()
     assert cluster.read[1] == []
@@ -39,7 +39,7 @@ def test_a_follower_asks_its_leader() -> None:
 
 
 def test_a_new_leader_does_not_know_yet_what_is_committed() -> None:
-    """It answers once an entry of its own term is."""
+    """A new leader answers reads once an entry of its own term is committed."""
     log = [entry(1, 1), entry(2, 1)]
     cluster = Cluster(3, logs={1: log, 2: log, 3: log})
     node = cluster.nodes[1]
@@ -55,7 +55,7 @@ def test_a_new_leader_does_not_know_yet_what_is_committed() -> None:
 
 
 def test_by_its_lease_a_leader_answers_without_asking() -> None:
-    """Section 6.4.1 of the thesis: faster, and wrong if a clock is."""
+    """Section 6.4.1 of the thesis: lease reads are faster, but depend on correct clocks."""
     cluster = Cluster(3, check_quorum=True, read_only_option=ReadOnlyOption.LEASE_BASED)
     leader = cluster.elect(1)
     assert leader.raft.in_lease

@@ -14,7 +14,7 @@ from aioraft import raw
 from documents import ROOT, blocks
 
 NAMES = pathlib.Path(__file__).with_name("rraft_names.txt")
-"""Each class of rraft-py 0.2.27 with its public names, as its stubs list them, and what belongs to no class."""
+"""The public names of rraft-py 0.2.27, as its stubs list them: those of each class, and those outside classes."""
 
 
 def rows() -> list[list[str]]:

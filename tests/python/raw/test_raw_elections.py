@@ -37,7 +37,7 @@ def test_a_follower_that_hears_of_no_leader_stands_for_election() -> None:
 @pytest.mark.parametrize(
     ("size", "granted", "refused", "becomes"),
     [
-        (1, 0, 0, StateRole.LEADER),  # its own vote is all there is
+        (1, 0, 0, StateRole.LEADER),  # it is the only voter
         (3, 1, 0, StateRole.LEADER),
         (3, 0, 1, StateRole.CANDIDATE),
         (3, 0, 2, StateRole.FOLLOWER),
@@ -83,7 +83,7 @@ def test_a_node_votes_once_in_a_term_for_whoever_asks_first() -> None:
 
     assert ask(2, term=5)
     assert not ask(3, term=5)
-    assert ask(2, term=5)  # the same one may ask again: its answer may have been lost
+    assert ask(2, term=5)  # the same candidate may ask again: the answer may have been lost
     assert ask(3, term=6)
 
 
@@ -92,7 +92,7 @@ def test_a_vote_survives_a_crash() -> None:
     request = raw.Message(msg_type=MessageType.REQUEST_VOTE, to=1, term=5)
     cluster.nodes[1].step(request.replace(from_=2))
     ready = cluster.nodes[1].ready()
-    # Nobody hears of the vote before it is stored.
+    # The vote is not sent before it is stored.
     assert (ready.messages, ready.must_sync) == ((), True)
     assert ready.hard_state == raw.HardState(term=5, vote=2)
     cluster.memories[1].set_hard_state(ready.hard_state)
@@ -173,7 +173,7 @@ def test_whoever_wants_to_lead_more_gives_its_vote_to_nobody_who_wants_it_less()
 
 
 def test_leadership_is_handed_over() -> None:
-    """Section 3.10 of the thesis: the other one stands at once, and wins, since it has all that there is."""
+    """Section 3.10 of the thesis: the target campaigns at once, and wins, since its log is complete."""
     cluster = Cluster(3, check_quorum=True, pre_vote=True)
     leader = cluster.elect(1)
     cluster.propose(1, b"one")

@@ -1,4 +1,4 @@
-"""What goes wrong in a raw node, its storage or its caller arrives as what it is."""
+"""Errors of a raw node, of its storage and of its caller each raise the matching exception."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raw_cluster import Cluster, entry
 
 
 class Recorder:
-    """A storage in Python: another one, and what was asked of it. `raises` is what it raises, by the method's name."""
+    """A storage in Python that wraps another one and records the calls. `raises` maps method names to exceptions."""
 
     def __init__(self, memory: raw.MemStorage) -> None:
         self.memory = memory
@@ -224,7 +224,7 @@ def test_a_ready_is_given_back_once_and_to_its_node() -> None:
     one.campaign()
     other.campaign()
     ready = one.ready()
-    # Whatever happens to a node in between would end it.
+    # While a Ready is outstanding, these calls would make raft-rs panic, so they are refused.
     step = functools.partial(one.step, raw.Message(msg_type=MessageType.HEARTBEAT, from_=1, term=1))
     for call in (one.ready, one.tick, one.campaign, functools.partial(one.propose, b"x"), step):
         with pytest.raises(ValueError, match="Ready 1 is not done"):
@@ -280,7 +280,7 @@ def test_a_memory_storage_refuses_what_does_not_fit() -> None:
         storage.snapshot()
     storage.set_hard_state(raw.HardState(commit=5))
     assert storage.snapshot().metadata.index == 5
-    storage.append([entry(4, 2)])  # in the place of the log's end
+    storage.append([entry(4, 2)])  # replaces the end of the log
     assert [one.term for one in storage.entries(3, 5)] == [1, 2]
 
 

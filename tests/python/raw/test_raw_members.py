@@ -20,7 +20,7 @@ def single(kind: ConfChangeType, id: int) -> raw.ConfChangeSingle:
 
 
 def founded(*voters: int) -> raw.MemStorage:
-    """What a new node that gets the whole log begins with: the members with whom that log began."""
+    """Return the storage of a new node that will receive the whole log: it has only the log's first voters."""
     return raw.MemStorage(raw.ConfState(voters=voters))
 
 
@@ -34,7 +34,7 @@ def test_a_new_member_gets_the_log_and_then_counts() -> None:
     cluster.tick(4)
     assert cluster.applied[4] == [b"before"]
     assert leader.raft.tracker.conf_state == raw.ConfState(voters=[1, 2, 3], learners=[4])
-    # A learner decides nothing.
+    # A learner does not count towards a majority.
     cluster.cut = {2, 3}
     cluster.propose(1, b"not enough")
     assert cluster.applied[1] == [b"before"]
@@ -63,7 +63,7 @@ def test_there_is_one_change_at_a_time() -> None:
     leader = cluster.elect(1)
     for id in (4, 5):
         leader.propose_conf_change(raw.ConfChange(change_type=LEARN, node_id=id))
-    # The second became an empty entry.
+    # The second change became an empty entry.
     assert [one.entry_type for one in leader.raft.log.unstable.entries] == [EntryType.CONF_CHANGE, EntryType.NORMAL]
     assert leader.raft.has_pending_conf
     cluster.settle()
@@ -71,7 +71,7 @@ def test_there_is_one_change_at_a_time() -> None:
 
 
 def test_several_members_change_at_once_by_joint_consensus() -> None:
-    """Both majorities decide on the way; then the leader leaves the joint configuration by itself."""
+    """The joint configuration needs both majorities. The leader then leaves it automatically."""
     cluster = Cluster(3)
     leader = cluster.elect(1)
     for id in (4, 5):
@@ -81,7 +81,7 @@ def test_several_members_change_at_once_by_joint_consensus() -> None:
     cluster.settle()
     cluster.tick(4)
     assert leader.raft.tracker.conf_state == raw.ConfState(voters=[1, 4, 5])
-    # The entry that left the joint configuration was the leader's own.
+    # The leader itself appended the entry that left the joint configuration.
     kinds = [one.entry_type for one in cluster.memories[1].entries(1, 4)]
     assert kinds == [EntryType.NORMAL, EntryType.CONF_CHANGE_V2, EntryType.CONF_CHANGE_V2]
     cluster.cut = {2, 3}
@@ -100,7 +100,7 @@ def test_an_explicit_joint_configuration_stays_until_it_is_left() -> None:
     cluster.settle()
     joint = raw.ConfState(voters=[1, 4], voters_outgoing=[1, 2, 3], learners_next=[2])
     assert leader.raft.tracker.conf_state == joint
-    cluster.cut = {2, 3}  # a majority of the new voters is there, and none of the old ones
+    cluster.cut = {2, 3}  # the new voters have a majority, and the old ones do not
     cluster.propose(1, b"not yet")
     assert cluster.applied[1] == []
     cluster.cut = set()
@@ -112,14 +112,14 @@ def test_an_explicit_joint_configuration_stays_until_it_is_left() -> None:
 
 
 def test_a_node_that_knows_no_members_does_not_take_itself_for_the_only_one() -> None:
-    """Else it would lead by itself, beside the others' leader."""
+    """Otherwise the node would become a second leader."""
     node = raw.RawNode(raw.Config(id=2), raw.MemStorage())
     with pytest.raises(raw.ConfChangeError, match="who the members were"):
         node.apply_conf_change(raw.ConfChange(change_type=ADD, node_id=2))
 
 
 def test_the_loop_of_the_documentation_leaves_a_joint_configuration_once() -> None:
-    """With `advance`, which takes committed entries to be applied."""
+    """The loop uses `advance`, which treats committed entries as applied."""
     shown: dict[str, Any] = {"__name__": __name__}
     (program,) = blocks("docs/raw.md", "python")
     exec(compile(program, "docs/raw.md", "exec", dont_inherit=True), shown)
@@ -130,7 +130,7 @@ def test_the_loop_of_the_documentation_leaves_a_joint_configuration_once() -> No
     shown["work"]()
     assert storage.initial_state()[1] == raw.ConfState(voters=[1], learners=[2])
     assert storage.initial_state()[0].commit == storage.last_index() == 4
-    # It goes on where it was, with what it has stored.
+    # A restarted node continues from its storage.
     again = raw.RawNode(raw.Config(id=1, applied=4), storage)
     assert again.raft.log.committed == 4
 
@@ -144,7 +144,7 @@ def test_the_loop_of_the_documentation_leaves_a_joint_configuration_once() -> No
         ([1, 2, 3], {1: 7}, 0),
         ([1, 2, 3, 4], {1: 9, 2: 8, 3: 3, 4: 2}, 3),
         ([1, 2, 3, 4, 5], {1: 9, 2: 8, 3: 3, 4: 2, 5: 1}, 3),
-        ([], {}, raw.NO_LIMIT),  # nobody objects
+        ([], {}, raw.NO_LIMIT),  # no voter limits the commit index
     ],
 )
 def test_committed_is_what_a_majority_has(voters: Sequence[int], acked: dict[int, int], committed: int) -> None:
@@ -177,7 +177,7 @@ def test_a_joint_commit_takes_both_majorities() -> None:
     config = raw.JointConfig([1, 2, 3], [3, 4, 5])
     assert config.committed_index({1: 9, 2: 9, 3: 5, 4: 4}) == 4
     assert config.committed_index({1: 9, 2: 9}) == 0
-    # In one group only: the lesser of what all have and what a majority has.
+    # With commit groups: the lesser of the index that all groups have and the index that a majority has.
     three = raw.MajorityConfig([1, 2, 3])
     assert three.committed_index({1: 9, 2: 8, 3: 2}, groups={1: 1, 2: 1, 3: 2}) == 2
 
@@ -241,8 +241,8 @@ def test_a_tracker_counts_votes() -> None:
     tracker = raw.restore(THREE)
     tracker.record_vote(1, True)
     tracker.record_vote(2, False)
-    tracker.record_vote(2, True)  # the first one counts
-    tracker.record_vote(9, True)  # nobody's
+    tracker.record_vote(2, True)  # only a node's first vote counts
+    tracker.record_vote(9, True)  # not a voter
     assert tracker.tally_votes() == (1, 1, VoteResult.PENDING)
     assert tracker.has_quorum([1, 3])
     assert not tracker.has_quorum([1, 9])

@@ -76,7 +76,7 @@ def test_a_followers_log_becomes_its_leaders(terms: tuple[int, ...]) -> None:
         (2, 1, False),
         (3, 2, False),
         (3, 1, True),  # an entry of another term
-        (4, 2, True),  # none at all
+        (4, 2, True),  # no entry at this index
     ],
 )
 def test_a_follower_takes_entries_only_behind_one_that_it_has(index: int, log_term: int, reject: bool) -> None:
@@ -108,7 +108,7 @@ def test_a_leader_sends_on_without_answers_until_enough_is_in_flight() -> None:
     progress = leader.raft.progress[2]
     assert (progress.state, len(progress.ins), progress.is_paused) == (ProgressState.REPLICATE, 3, True)
     assert sum(one.msg_type is MessageType.APPEND and one.to == 2 and bool(one.entries) for one in cluster.sent) == 3
-    # The answer to a heartbeat shows that it is there, and what it lacks is sent again.
+    # The answer to a heartbeat shows that the follower is back, and the missing entries are sent again.
     cluster.cut = set()
     cluster.tick(4)
     assert cluster.applied[2] == [b"%d" % number for number in range(10)]
@@ -165,7 +165,7 @@ def test_a_leader_may_send_while_it_writes_and_a_follower_may_not() -> None:
     assert answer.messages == ()
     assert [one.msg_type for one in answer.persisted_messages] == [MessageType.APPEND_RESPONSE]
 
-    # With a sync that takes its time, the leader's own copy counts only once it is there.
+    # With an asynchronous fsync, the leader's own copy counts only once it is durable.
     with pytest.raises(ValueError, match="the storage ends at 1, and this Ready at 2"):
         leader.advance_append_async(ready)
     cluster.memories[1].append(entries)

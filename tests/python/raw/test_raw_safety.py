@@ -50,7 +50,7 @@ def test_an_earlier_terms_entry_is_committed_only_with_one_of_the_leaders_own() 
 
 
 def test_what_is_committed_is_in_every_later_leaders_log() -> None:
-    """Leader completeness: whichever of the nodes leads next, as long as a majority is there."""
+    """Leader completeness holds whichever node leads next, as long as it reaches a majority."""
     cluster = Cluster(5)
     expected = []
     for turn in range(20):
@@ -80,7 +80,7 @@ def test_a_candidate_follows_the_leader_of_its_own_term() -> None:
 
 
 def test_a_node_goes_on_from_what_it_has_stored() -> None:
-    """Section 5.5: a restarted node applies from where its application was."""
+    """Section 5.5: a restarted node continues after its application's applied index."""
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.propose(1, b"a", b"b")

@@ -10,7 +10,7 @@ from raw_cluster import Cluster
 
 
 def compacted() -> Cluster:
-    """Node 3 has missed what the others have no entries of any more."""
+    """Return a cluster in which node 3 lacks entries that the others have compacted."""
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.cut = {3}
@@ -80,7 +80,7 @@ def test_a_snapshot_of_what_is_there_already_is_ignored() -> None:
 
 
 def test_a_new_node_starts_from_a_snapshot() -> None:
-    """Without entries and without members: whoever leads tells it both."""
+    """The node starts without entries and members. The leader's snapshot gives it the state and the members."""
     cluster = Cluster(1)
     leader = cluster.elect(1)
     cluster.propose(1, b"a", b"b")

@@ -1,4 +1,4 @@
-"""Messages are values, and protobuf as raft-rs writes it."""
+"""Messages are value objects, and their protobuf encoding is that of raft-rs."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def test_a_repr_makes_the_same_value() -> None:
     ("kind", "data"),
     [
         (raw.Entry, b"\xff"),
-        (raw.Entry, b"\x08\x09"),  # an entry of a type that there is not
+        (raw.Entry, b"\x08\x09"),  # an unknown entry type
         (raw.Message, b"\x08\x63"),
         (raw.Message, b"\x3a\x02\x08\x09"),
     ],

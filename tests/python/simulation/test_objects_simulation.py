@@ -31,7 +31,7 @@ def make() -> Objects:
 
 
 def anything(rng: random.Random) -> bytes:
-    """One of all commands. Leases are entries' indexes, of which few are right."""
+    """Return a random command. A lease is an entry's index, so few of the random ones are valid."""
     key, n, lease = rng.choice(KEYS), rng.randrange(9), rng.randrange(400)
     ttl = rng.choice([None, None, 0.1, 5.0])
     commands: list[Callable[[], bytes]] = [
@@ -69,7 +69,7 @@ def test_the_ready_made_objects_agree_whatever_happens(raft_simulation: RaftSimu
 
 
 class Local(aioraft.Replicated):
-    """Depends on what each node has for itself."""
+    """Uses values that differ from node to node."""
 
     total: float = 0
     rows: Table[str, float]
@@ -84,7 +84,7 @@ class Local(aioraft.Replicated):
 
 
 class Shared(aioraft.Replicated):
-    """Gets one list into two places, which are two lists after a restore."""
+    """Stores one list in two fields, which are separate lists after a restore."""
 
     one: list[int]
     other: list[int]
@@ -114,4 +114,4 @@ class Shared(aioraft.Replicated):
 def test_what_depends_on_the_node_is_found(target: Callable[[], aioraft.Replicated], commands: list[bytes]) -> None:
     simulation = Simulation(1, 3, lambda: Objects({"it": target()}), command=commands)
     with pytest.raises(SimulationError, match=r"First diverging entry: Entry\(index="):
-        simulation.run(seconds=600)  # most often the first minute shows it
+        simulation.run(seconds=600)  # the first minute usually finds it

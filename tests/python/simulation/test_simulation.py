@@ -1,4 +1,4 @@
-"""aioraft.testing.Simulation: what it finds in a state machine, and what it leaves alone."""
+"""aioraft.testing.Simulation: it finds the bugs of faulty state machines, and passes correct ones."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def changes(rng: random.Random) -> bytes:
 
 
 class Stock(aioraft.StateMachine[Any]):
-    """Deterministic, and as it should be; what is wrong with others is what they override."""
+    """A correct, deterministic state machine. The faulty ones are subclasses that override a method."""
 
     def __init__(self) -> None:
         self.items: dict[str, int] = {}
@@ -62,7 +62,7 @@ def run(
 
 
 def failure(factory: Callable[[], aioraft.StateMachine[Any]], *, seed: int = 1) -> SimulationError:
-    for other in range(seed, seed + 10):  # what one world does not show, another does
+    for other in range(seed, seed + 10):  # one seed may miss the bug
         try:
             run(factory, seed=other, seconds=180)
         except SimulationError as error:
@@ -70,7 +70,7 @@ def failure(factory: Callable[[], aioraft.StateMachine[Any]], *, seed: int = 1) 
     raise AssertionError(f"nothing was found with the seeds {seed} to {seed + 9}")
 
 
-# What is right passes
+# Correct state machines pass
 
 
 @pytest.mark.parametrize("n", [2, 3, 5, pytest.param(9, marks=pytest.mark.nightly)])
@@ -79,7 +79,7 @@ def test_a_deterministic_machine_passes_in_clusters_of_any_size(n: int) -> None:
     assert report.lives == 2
     assert report.seconds == 120
     assert report.entries > 100 * report.lives
-    assert report.applied > 1.5 * report.entries  # by most nodes, and by some again
+    assert report.applied > 1.5 * report.entries  # most nodes apply each entry, and some replay it
     assert report.starts >= 2 * n
     assert report.leaders >= 2
     assert report.snapshots is not None
@@ -126,7 +126,7 @@ class Dated(Stock):
 
 
 class Proxy:
-    """As `flask.current_app`, which nobody may hash outside of a request."""
+    """Like `flask.current_app`, which cannot be hashed outside of a request."""
 
     def __hash__(self) -> int:
         raise RuntimeError("working outside of application context")
@@ -211,7 +211,7 @@ def test_snapshots_may_come_in_chunks_or_from_a_callable() -> None:
 
 def test_a_machine_with_an_equality_of_its_own_is_compared_by_it() -> None:
     class Pickled(Stock):
-        """Its bytes tell how it got where it is; equal machines behave equally all the same."""
+        """Its snapshot's bytes depend on its history, but machines that compare equal behave alike."""
 
         def __init__(self) -> None:
             super().__init__()
@@ -232,7 +232,7 @@ def test_a_machine_with_an_equality_of_its_own_is_compared_by_it() -> None:
     assert (run(Pickled).snapshots or 0) > 1
 
 
-# What is wrong is found
+# Faulty state machines are found
 
 
 class LocalClock(Stock):
@@ -271,7 +271,7 @@ class Uptime(Stock):
 
 
 class Lease(Stock):
-    """Nothing of the clock shows but whether a minute has passed, or an hour."""
+    """Uses the local clock only to test whether a minute, or an hour, has passed."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -302,7 +302,7 @@ class SetInState(Stock):
 
 
 class SetOfNumbers(Stock):
-    """The hashes of numbers are the same everywhere, and yet the order is not."""
+    """Numbers have the same hash in every process, but the order of a set of them can still differ."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -489,7 +489,7 @@ def test_a_restore_that_does_not_bring_everything_back_is_found() -> None:
             return repr([*self.items.items(), id(self)]).encode()
 
     expected = {
-        Forgets: "apply is deterministic",  # the results that follow are other ones
+        Forgets: "apply is deterministic",  # the results after a restore differ
         Merges: "restore brings back what snapshot took",
         Fails: "restore brings back what snapshot took",
         OtherBytes: "replicas agree on the state",
@@ -564,7 +564,7 @@ def test_what_is_not_meant_for_a_machine_passes_through(kind: type[BaseException
 
     with pytest.raises(kind):
         run(Interrupted)
-    run(Stock)  # and leaves nothing behind
+    run(Stock)  # the interrupted run has left nothing behind
 
 
 def test_ctrl_c_ends_an_hour_within_a_second() -> None:
@@ -583,7 +583,7 @@ def test_ctrl_c_ends_an_hour_within_a_second() -> None:
     timer.join()
 
 
-# What it is given
+# The simulation's arguments
 
 
 def test_an_error_of_the_command_or_the_factory_is_raised_as_it_is() -> None:

@@ -11,7 +11,7 @@ from documents import blocks
 
 PLAIN = (
     *("-p", "no:cacheprovider", "-W", "ignore::pytest.PytestDeprecationWarning"),
-    *("-p", "no:hypothesispytest"),  # whose import takes longer than such a test
+    *("-p", "no:hypothesispytest"),  # importing it takes longer than these tests
 )
 MACHINES = """
     import json

@@ -1,4 +1,4 @@
-"""The programs under benches/ measure, and say what they have found; how fast it is, they are not asked here."""
+"""The programs under benches/ run and print their results. Their speed is not checked here."""
 
 from __future__ import annotations
 

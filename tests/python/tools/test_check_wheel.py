@@ -1,4 +1,4 @@
-"""`make wheels` finds a wheel whose extension module is for another system than its name says, or has what only tests need."""
+"""`make wheels` rejects a wheel whose extension module does not match its platform tag, or contains test code."""
 
 from __future__ import annotations
 

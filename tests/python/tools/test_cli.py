@@ -30,7 +30,7 @@ def command(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def help_of(*arguments: str) -> str:
-    """Return what `--help` prints, without a process for each."""
+    """Return what `--help` prints, without starting a process."""
     with contextlib.redirect_stdout(io.StringIO()) as said, pytest.raises(SystemExit) as ended:
         _cli._parser().parse_args([*arguments, "--help"])
     assert not ended.value.code
@@ -208,4 +208,4 @@ def test_a_shell_completes_commands_options_and_their_values(
         subprocess.run([shell, "-n", script], check=True, timeout=60)
     if shell == "bash":
         done = subprocess.run(["bash", "-c", COMPLETE, "bash", script], capture_output=True, text=True, timeout=60)
-        assert (done.stdout, done.stderr) == ("status\n--release\nelection\n\n", "")  # files are up to the shell
+        assert (done.stdout, done.stderr) == ("status\n--release\nelection\n\n", "")  # the shell completes file names

@@ -78,13 +78,13 @@ async def test_a_cluster_that_is_lost_begins_anew(
         await first.ready(timeout=20)
         total = machine.total
         assert least <= total <= most
-        # A client that had a session is let in as a new one, and a fencing token is greater than any before.
+        # A client of the former cluster gets a new session, and fencing tokens are greater than all earlier ones.
         assert await client.propose(b"1") == total + 1
         assert client.id > former_id
         assert await token_of(client) > token
         await client.aclose()
 
-        # A node of the former cluster has no part in this one, and is told why; an empty one joins under the same id.
+        # A node of the former cluster is refused, and reports why. An empty node joins under the same id.
         async with node_of(3, members, tmp_path / "former/node-3", Kept()) as former:
             await until(lambda: "formed apart" in (former.members()[1].trouble or ""), "the former node to be refused")
             assert set(first.members()) == {1}

@@ -29,7 +29,7 @@ def typed(capsys: pytest.CaptureFixture[str]) -> Typed:
 
 
 async def grown(done: list[int]) -> None:
-    """Wait until a task has done more."""
+    """Wait until `done` has grown."""
     before = len(done)
     await until(lambda: len(done) > before, "more to be done")
 
@@ -39,7 +39,7 @@ async def test_all_groups_go_on_in_a_new_cluster_and_grow_with_it(
 ) -> None:
     file = str(tmp_path / "backup")
     totals = {str(number): 10 * number for number in range(12)}  # each node leads some of them
-    speech = "hello " * 100_000  # more than one answer of a node can have
+    speech = "hello " * 100_000  # too long for a single answer of a node
     async with raft_cluster(3, Kept) as cluster:
         sums, rooms = groups_of(cluster.nodes, "sums", Kept), groups_of(cluster.nodes, "rooms", Room)
         for name, total in totals.items():
@@ -60,7 +60,7 @@ async def test_all_groups_go_on_in_a_new_cluster_and_grow_with_it(
     assert set(restored) == set(Restored.__annotations__)
     assert (restored["groups"], restored["groups_without_copy"]) == (13, [])
     with reserved_addresses(3) as members:
-        # The new members have the ids of former founders, and must not take themselves for those of the groups.
+        # The new members reuse the ids of the former founders, but must not act as founders of the groups.
         async with (
             node_of(1, members, tmp_path / "new-1", Kept()) as first,
             node_of(2, members, tmp_path / "new-2", Kept()) as second,

@@ -82,7 +82,7 @@ def test_ctrl_c_ends_it_and_leaves_nothing(tmp_path: pathlib.Path) -> None:
     command = [sys.executable, "-m", "aioraft", "bench", "--nodes", "1", "--seconds", "60"]
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:
         assert running.stderr is not None
-        assert "proposals answered" in running.stderr.readline()  # so it is under way
+        assert "proposals answered" in running.stderr.readline()  # the benchmark is running
         running.send_signal(signal.SIGINT)
         _, errors = running.communicate(timeout=60)
     assert running.returncode == -signal.SIGINT

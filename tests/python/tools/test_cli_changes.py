@@ -24,7 +24,7 @@ pytestmark = pytest.mark.asyncio
 
 @contextlib.asynccontextmanager
 async def newcomer(number: int, own: socket.socket, cluster: Any) -> AsyncIterator[aioraft.Node[int]]:
-    """A node that was added, beside those that are there."""
+    """Run a newly added member of the cluster."""
     members = {node.id: node.address for node in cluster.nodes} | {number: address_of(own)}
     node = aioraft.Node(
         id=number,
@@ -60,7 +60,7 @@ async def test_a_node_is_added_promoted_demoted_and_removed(raft_cluster: RaftCl
         other = next(node for node in cluster.nodes if node.id != leader.id)
         own = bound()
         address = address_of(own)
-        # Whichever node is asked.
+        # A follower can be asked too.
         added = await as_json("add", address, "--metadata", "zone=b", "--metadata", "rack=", "--node", other.address)
         assert added["ids"] == [4]
         assert added["index"] > 0
@@ -77,7 +77,7 @@ async def test_a_node_is_added_promoted_demoted_and_removed(raft_cluster: RaftCl
             assert await fourth.propose(b"5") == 5
             assert "node 4 is a learner now" in await said("demote", "4", "--node", fourth.address)
             assert (await roles(leader))[4] is False
-            # Done already, and said so.
+            # Repeating a change succeeds.
             again = await as_json("demote", "4", "--node", leader.address)
             assert again["ids"] == [4]
             removed = await said("remove", "4", "--node", leader.address)
@@ -120,7 +120,7 @@ async def test_what_cannot_be_is_refused_and_what_takes_too_long_is_late(raft_cl
             assert expected in refused
         with bound() as own:
             assert await as_json("add", address_of(own), "--id", "7", "--node", leader.address)
-            # Nobody runs there, so it never catches up.
+            # No node runs at this address, so the learner never catches up.
             done = await complaint("promote", "7", "--node", leader.address, "--timeout", "1", status=Status.LATE)
             assert "node 7" in done
         assert await roles(leader) == {1: True, 7: False}
@@ -140,7 +140,7 @@ async def test_nobody_is_added_in_the_place_of_another(raft_cluster: RaftCluster
                 assert f"node {other.id} runs at {other.address}: give the new one an address of its own" in refused
             assert (await said("add", other.address, "--id", str(other.id), *asked)).endswith("already, and votes\n")
             assert await roles(leader) == {1: True, 2: True}
-            # Whoever has lost the answer asks again.
+            # An operator who has missed the answer can repeat the command.
             for _ in range(2):
                 assert (await as_json("add", address_of(own), *asked))["ids"] == [3]
             assert "node 3 may join, without a vote: start it at" in await said("add", address_of(own), *asked)

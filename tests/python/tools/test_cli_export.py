@@ -37,7 +37,7 @@ NOON = datetime.datetime(2026, 1, 31, 12, tzinfo=datetime.UTC)
 
 
 class Total(aioraft.Replicated):
-    """Has the commands of a Counter, and another state."""
+    """Has the commands of a Counter, but different fields."""
 
     total: int = 0
     sum: int = 0
@@ -55,7 +55,7 @@ class Total(aioraft.Replicated):
 
 @dataclasses.dataclass(frozen=True)
 class Chair:
-    """The key of a Map, which is an object in JSON."""
+    """A key of a Map. In JSON it is an object."""
 
     row: int
     letter: str
@@ -76,7 +76,7 @@ def ready_made() -> dict[str, aioraft.Replicated]:
 
 
 async def content(node: aioraft.Node[Any]) -> list[Any]:
-    """What is in them, of their declared types."""
+    """Return the content of the objects, read with their declared types."""
     prices, jobs = Dict[float].on(node, "prices"), Queue[tuple[str, int]].on(node, "jobs")
     found: list[Any] = [await Counter.on(node, "hits").value(), await prices.items()]
     found += [await Dict[Any].on(node, "dates").items(), await Map[Any, Any].on(node, "seats").items()]

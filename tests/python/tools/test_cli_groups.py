@@ -145,7 +145,7 @@ async def test_status_counts_the_groups(raft_cluster: RaftCluster) -> None:
 
 
 class Breaking(Kept):
-    """Its `apply` raises what is not the same on all replicas."""
+    """Its `apply` raises an `OSError`, which might not occur on all replicas."""
 
     def apply(self, entry: aioraft.Entry) -> int:
         if entry.data == b"break":
@@ -193,7 +193,7 @@ async def test_locks_of_a_group_are_listed_and_released(raft_cluster: RaftCluste
                 holding = asyncio.create_task(hold(holder, entered))
                 await entered.wait()
                 while not [it for it in await lobby[1].locks() if (it.held_s or 0.0) >= ttl]:
-                    await asyncio.sleep(0.05)  # only time has to pass
+                    await asyncio.sleep(0.05)  # until the lock has been held for its ttl
                     await lobby[1].read_barrier()
                 listed = await as_json(*in_lobby)
                 assert [it["name"] for it in listed["locks"]] == ["mail"]
@@ -224,7 +224,7 @@ async def test_groups_on_other_nodes_are_shown_as_those_know_them(raft_cluster: 
         assert all(it["log_bytes"] for it in found["groups"])
         await until(lambda: getattr(node.status().groups, "led", 0) == 1, "the node leads its only copy")
         assert node.status().groups == aioraft.GroupCounts(known=3, copies=1, led=1, leaderless=0, failed=0)
-        for name in "abc":  # the node that is asked names one that has a copy
+        for name in "abc":  # a node without a copy redirects to one that has it
             assert await said("locks", "--node", node.address, "--group", f"sums/{name}") == "no lock is held\n"
 
 
@@ -246,7 +246,7 @@ async def test_the_leader_of_a_group_is_transferred(raft_cluster: RaftCluster) -
 
 
 class Nodes:
-    """Answers like `AdminClient`s of three nodes, of which each knows other copies."""
+    """A fake `AdminClient` for three nodes, each of which has different copies."""
 
     rows: dict[str, list[GroupRow] | AdminError]
 
@@ -315,6 +315,6 @@ def test_a_group_is_a_kind_and_a_name(group: str, capsys: pytest.CaptureFixture[
 @pytest.mark.parametrize("typed", [("groups", "--kind"), ("groups", "--name"), ("transfer", "--group")], ids=" ".join)
 def test_text_that_is_no_text_is_refused(typed: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
-        _cli.main([*typed, "a/\udcff", "--node", "a:1"])  # as Python has an argument with the byte 0xff
+        _cli.main([*typed, "a/\udcff", "--node", "a:1"])  # how Python decodes an argument with the byte 0xff
     assert ended.value.code == Status.USAGE
     assert "is not UTF-8" in capsys.readouterr().err

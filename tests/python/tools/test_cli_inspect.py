@@ -26,7 +26,7 @@ from test_cli import command
 
 
 def traces(data_dir: pathlib.Path) -> dict[pathlib.Path, tuple[int, int, bytes]]:
-    """All that a look must not change: names, times of change, modes, bytes."""
+    """Return all that `inspect` must not change: names, modification times, modes and contents."""
     return {
         path: (path.stat().st_mtime_ns, path.stat().st_mode, path.read_bytes() if path.is_file() else b"")
         for path in (data_dir, *data_dir.rglob("*"))
@@ -34,7 +34,7 @@ def traces(data_dir: pathlib.Path) -> dict[pathlib.Path, tuple[int, int, bytes]]
 
 
 def looked(data_dir: pathlib.Path, *arguments: str, status: Status = Status.OK) -> Any:
-    """Return the report of a directory that nobody uses, whose traces must stay."""
+    """Return the report of a directory that is not in use, and check that the directory is unchanged."""
     before = traces(data_dir)
     done = command("inspect", "--json", str(data_dir), *arguments)
     assert before == traces(data_dir)
@@ -56,14 +56,14 @@ async def test_it_says_what_is_there(data_dir: pathlib.Path) -> None:
     assert (node["id"], node["cluster"], node["boot"], node["stage"]) == (1, "archive", 2, "formed")
     assert re.fullmatch("[0-9a-f]{32}", node["identity"])
     assert (node["founders"], node["peers"]) == ([{"id": 1, "identity": node["identity"]}], [])
-    # The first leader's entry is the second, behind the bootstrap; ten commands, a snapshot, one command; the second
-    # leader's entry, one command.
+    # The log has: the bootstrap entry, the first leader's no-op, ten commands, one command after the
+    # snapshot, the second leader's no-op, and one command.
     assert (log["first_index"], log["last_index"]) == (11, 15)
     assert log["entries"] == {"application": 4, "no_op": 1, "membership": 0, "coordination": 0, "unknown": 0}
     assert log["bytes"] == sum(path.stat().st_size for path in (data_dir / "log").iterdir())
     commit = hard_state["commit"]
     assert (hard_state["term"], hard_state["vote"], log["last_term"]) == (3, 1, 3)
-    assert 12 <= commit <= 15  # it is noted now and then
+    assert 12 <= commit <= 15  # the commit index is written only now and then
     members = {"voters": [1], "learners": [], "voters_outgoing": [], "learners_next": [], "auto_leave": False}
     member = {"id": 1, "identity": node["identity"], "address": None, "metadata": {}}
     assert report["membership"] == {
@@ -111,7 +111,7 @@ async def test_a_running_nodes_directory_is_said_to_be_in_use_and_read(tmp_path:
         await node.propose(b'["bolt", 1]')
         before = await look()
         assert (before["locked"], before["damage"], before["node"]["boot"]) == (True, [], 1)
-        # Under load, with snapshots that take each other's place.
+        # Under load, while new snapshots replace old ones.
         load = asyncio.create_task(work(node))
         for _ in range(5):
             report = await look()
@@ -221,7 +221,7 @@ def test_what_cannot_be_looked_at_is_said_in_one_sentence(tmp_path: pathlib.Path
 
 
 def looked_as_nobody(data_dir: pathlib.Path) -> subprocess.CompletedProcess[str]:
-    """Look without the rights of root, whom no mode stops."""
+    """Run `inspect` without the rights of root, who ignores file modes."""
     program = """
 import locale, os, shutil, sys  # argparse imports two of them late, and nobody may not be able to read them
 from aioraft._cli import _data_dir, main
@@ -237,7 +237,7 @@ sys.exit(main(["inspect", "--json", sys.argv[1]]))
 
 @pytest.mark.asyncio
 async def test_it_needs_no_permission_to_write(data_dir: pathlib.Path) -> None:
-    with tempfile.TemporaryDirectory() as home:  # pytest's own are closed to others
+    with tempfile.TemporaryDirectory() as home:  # other users cannot enter pytest's directories
         pathlib.Path(home).chmod(0o755)
         data_dir = pathlib.Path(shutil.copytree(data_dir, pathlib.Path(home) / "data"))
         for path in (data_dir, *data_dir.rglob("*")):
@@ -289,7 +289,7 @@ async def test_an_answer_that_cannot_be_written_is_said(data_dir: pathlib.Path) 
 
 
 def keys_of(kind: Any, prefix: str = "") -> dict[str, Any]:
-    """All keys of a TypedDict, through lists and optional ones, as paths."""
+    """Return the paths of all keys of a TypedDict, including those inside lists and optional values."""
     if get_origin(kind) in (types.UnionType, list):
         return {key: hint for part in get_args(kind) for key, hint in keys_of(part, prefix).items()}
     if not is_typeddict(kind):

@@ -52,7 +52,7 @@ async def test_groups_are_listed_and_one_can_be_shown(raft_cluster: RaftCluster,
         await lobby.state.say("hello")
         await gone.state.say("goodbye")
         await rooms.remove("gone")
-        await node.propose(b"1")  # with it, the node notes that the removal is committed
+        await node.propose(b"1")  # this write also persists the commit index of the removal
     data_dir = only_dir(tmp_path)
     report = looked(data_dir)
     groups = by_name(report)
@@ -98,7 +98,7 @@ async def test_many_groups_are_counted_by_kind(raft_cluster: RaftCluster, tmp_pa
 
 
 async def test_a_killed_nodes_groups_are_known(tmp_path: pathlib.Path) -> None:
-    """The creation of a group may be committed, and not be noted as that yet."""
+    """The creation of a group may be committed before the commit index on the disk covers it."""
     program = f"""
 import asyncio, os, aioraft
 from aioraft.objects import Counter

@@ -29,14 +29,14 @@ def make() -> Objects:
 
 
 class Run:
-    """Runs commands in this process, which spares each an interpreter."""
+    """Runs commands in this process, which is faster than starting an interpreter for each."""
 
     def __init__(self, address: str, capsys: pytest.CaptureFixture[str]) -> None:
         self._asked = ("--node", address, *CLUSTER)
         self._capsys = capsys
 
     async def said(self, *arguments: str, status: Status = Status.OK) -> str:
-        """Return what a command prints, or complains of if it is to fail."""
+        """Return a command's standard output, or its standard error if it is expected to fail."""
         ended = await asyncio.to_thread(_cli.main, [*arguments, *self._asked])
         printed, complained = self._capsys.readouterr()
         assert (ended, not complained) == (status, status is Status.OK), complained
@@ -134,12 +134,12 @@ async def test_clients_are_shown_with_their_nodes_and_what_they_hold(
         async with other.lock("own"):
             assert await run.said("clients") == "no client is known\n"
         async with (
-            aioraft.connect(leader.address, cluster=CLUSTER[1]) as idle,  # where clients stay
+            aioraft.connect(leader.address, cluster=CLUSTER[1]) as idle,  # clients stay at the leader
             aioraft.connect(leader.address, cluster=CLUSTER[1]) as client,
             client.lock("backup", note="nightly"),
             client.election("boss", note="nightly"),
         ):
-            await other.read_barrier()  # it lists the holders that it knows
+            await other.read_barrier()  # a node lists only the holders that it has applied
             printed = (await run.said("clients")).splitlines()
             assert re.split("  +", printed[0]) == [
                 *("client", "node", "comes from", "connected for", "idle for", "holds", "note")
@@ -159,7 +159,7 @@ async def test_clients_of_an_older_node_are_known_by_what_they_hold(
     admin_client = _core.AdminClient
 
     class Older:
-        """A node that does not know the question."""
+        """A fake `AdminClient` of an older node, which does not know this request."""
 
         def __init__(self, address: str, **settings: Any) -> None:
             self._client = admin_client(address, **settings)

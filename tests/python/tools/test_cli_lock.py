@@ -26,14 +26,16 @@ pytestmark = pytest.mark.asyncio
 
 
 UNTIL_TERM = "trap 'exit 7' TERM; sleep 100 >/dev/null 2>&1 & echo runs; wait"
-"""A script. `sleep` has no pipe of ours: a shell may lose the signal for what it is just starting, which lives on."""
+"""A script that runs until SIGTERM. `sleep` does not inherit our pipes, because it may survive: a shell can lose a
+signal for a child that it is just starting.
+"""
 
 
 @contextlib.asynccontextmanager
 async def running(
     *arguments: str, program: tuple[str, ...] = ("-m", "aioraft")
 ) -> AsyncIterator[asyncio.subprocess.Process]:
-    """The command `aioraft` beside the nodes of this process."""
+    """Run the command `aioraft` in a subprocess, while the nodes run in this process."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         *(*program, *arguments),
@@ -118,7 +120,7 @@ async def test_under_nohup_the_command_outlives_its_terminal(raft_cluster: RaftC
             assert process.stdout is not None
             assert await process.stdout.readline() == b"runs\n"
             process.send_signal(signal.SIGHUP)
-            await asyncio.sleep(0.1)  # what must not happen
+            await asyncio.sleep(0.1)  # give SIGHUP time to have an effect: it must have none
             process.terminate()
             assert await process.wait() == 7
 
@@ -128,7 +130,7 @@ async def test_the_command_and_all_that_it_has_started_end_when_the_lock_is_lost
 ) -> None:
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
-        script = "trap '' TERM; sleep 1000 & echo $!; wait; sleep 1000"  # which does not end by itself
+        script = "trap '' TERM; sleep 1000 & echo $!; wait; sleep 1000"  # ignores SIGTERM
         async with running(*under(node, "sh", "-c", script, options=("--ttl", "2"))) as process:
             assert process.stdout is not None
             started = int(await process.stdout.readline())
@@ -137,7 +139,7 @@ async def test_the_command_and_all_that_it_has_started_end_when_the_lock_is_lost
             assert process.stderr is not None
             assert b"lock 'backup' was lost, so the command was ended" in await process.stderr.read()
             with pytest.raises(ProcessLookupError):
-                while True:  # until its new parent has looked at it
+                while True:  # until its new parent has reaped it
                     os.kill(started, 0)
                     await asyncio.sleep(0.01)
 
@@ -145,7 +147,7 @@ async def test_the_command_and_all_that_it_has_started_end_when_the_lock_is_lost
 WITHOUT_GUARD = (
     "import aioraft._cli._locks as m, aioraft; m._stand_guard = lambda *_: m.os._exit(0); aioraft._cli.run()"
 )
-"""As if the guard was killed as well."""
+"""Runs `aioraft` as if its guard process had been killed too."""
 
 
 @pytest.mark.parametrize(
@@ -171,11 +173,11 @@ async def test_the_command_ends_when_what_holds_the_lock_is_killed(
             started = int(await process.stdout.readline())
             process.kill()
             with pytest.raises(ProcessLookupError):
-                while True:  # until its new parent has looked at it
+                while True:  # until its new parent has reaped it
                     os.kill(started, 0)
                     await asyncio.sleep(0.01)
         async with running(*under(node, "true"), program=program) as process:
-            assert await process.wait() == 0  # and so does the guard
+            assert await process.wait() == 0  # the lock is free again
 
 
 async def test_the_lock_of_a_killed_holder_lasts_for_its_ttl(raft_cluster: RaftCluster) -> None:
@@ -204,7 +206,9 @@ from aioraft._cli._locks import Under
 Under(sys.argv[1:], 0.5).begin({"AIORAFT_LOCK": "backup"})
 signal.pause()
 """
-"""Runs a command as `aioraft lock` does, but without a client's threads: Linux may repeat its signal for each."""
+"""Runs a command as `aioraft lock` does, but without a client's threads: Linux may send the parent-death signal once
+for each thread.
+"""
 
 
 async def test_the_guard_adds_no_second_sigterm_when_what_holds_the_lock_is_killed() -> None:
@@ -255,7 +259,7 @@ async def test_who_is_elected_is_seen_by_the_nodes(raft_cluster: RaftCluster) ->
 
 
 async def test_an_operator_sees_who_holds_a_lock_and_releases_it(raft_cluster: RaftCluster) -> None:
-    """A node loses that lock, and a client all that it has."""
+    """A node loses only the released lock. A client loses all its locks."""
     ttl = 2.0
 
     async def hold(holder: aioraft.Calls[Any], name: str) -> None:
@@ -267,14 +271,14 @@ async def test_an_operator_sees_who_holds_a_lock_and_releases_it(raft_cluster: R
     held: asyncio.Queue[str] = asyncio.Queue()
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         one, other, _ = cluster.nodes
-        asked = ("locks", "--node", other.address, *CLUSTER)  # which names the node that holds it
+        asked = ("locks", "--node", other.address, *CLUSTER)  # this node redirects to the holder's node
         assert await run(*asked) == (0, "no lock is held\n", "")
         holders: list[tuple[aioraft.Calls[Any], list[str]]] = [(one, ["backup"]), (client, ["backup", "import"])]
         for holder, names in holders:
             holding = [asyncio.create_task(hold(holder, name)) for name in names]
             assert sorted([await held.get() for _ in names]) == names
             while [it.name for it in await other.locks() if (it.held_s or 0.0) >= ttl] != names:
-                await asyncio.sleep(0.05)  # only time has to pass
+                await asyncio.sleep(0.05)  # until the locks have been held for their ttl
                 await other.read_barrier()
             status, said, _ = await run(*asked, "--json")
             locks = json.loads(said)["locks"]

@@ -1,4 +1,4 @@
-"""`aioraft status`, `members`, `transfer` and `snapshot`: what they say of running nodes, and how they end."""
+"""`aioraft status`, `members`, `transfer` and `snapshot`: their output and exit status with running nodes."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ CLUSTER = ("--cluster", "aioraft.testing")
 
 
 class Stock(Adder):
-    """Has snapshots, which wait until they are let go."""
+    """Its snapshots block until `let_go` is set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -78,7 +78,7 @@ async def as_json(*arguments: str, status: Status = Status.OK) -> Any:
 
 
 async def complaint(*arguments: str, status: Status, cluster: tuple[str, ...] = CLUSTER) -> str:
-    """Run what fails with that status; return the sentence."""
+    """Run a command that must fail with `status`, and return its one-line error message."""
     done = await run(*arguments, cluster=cluster)
     assert (done.returncode, done.stdout) == (status, ""), done
     assert done.stderr.startswith(f"aioraft {arguments[0]}: ")
@@ -88,14 +88,14 @@ async def complaint(*arguments: str, status: Status, cluster: tuple[str, ...] = 
 
 @contextlib.contextmanager
 def nobody() -> Iterator[str]:
-    """An address at which nobody listens."""
+    """Yield an address that refuses connections."""
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{reserved.getsockname()[1]}"
 
 
 async def all_connected(cluster: Any) -> None:
-    """Wait until each node is connected to each other one: a majority that has a leader needs less."""
+    """Wait until all nodes are connected to each other. A leader can be elected before that."""
     await until(lambda: all(peer.connected for node in cluster.nodes for peer in node.status().peers), "all to meet")
 
 
@@ -103,7 +103,7 @@ def followers(cluster: Any, leader: aioraft.Node[Any]) -> list[aioraft.Node[Any]
     return [node for node in cluster.nodes if node.id != leader.id]
 
 
-# What is said
+# Commands that report
 
 
 async def test_status_says_how_any_node_is(raft_cluster: RaftCluster) -> None:
@@ -186,7 +186,7 @@ async def test_a_node_without_a_leader_is_unwell_and_says_what_is_missing(tmp_pa
             assert "wait for one" in said
 
 
-# What is done
+# Commands that act
 
 
 async def test_transfer_asks_the_leader_whichever_node_is_named(raft_cluster: RaftCluster) -> None:
@@ -196,7 +196,7 @@ async def test_transfer_asks_the_leader_whichever_node_is_named(raft_cluster: Ra
         assert await said("transfer", str(first.id), "--node", second.address) == f"node {first.id} leads\n"
         assert (await cluster.leader()).id == first.id
         assert await as_json("transfer", str(second.id), "--node", leader.address) == {"leader": second.id}
-        # Whom it takes is up to the leader.
+        # Without an id, the leader chooses its successor.
         anybody = await as_json("transfer", "--node", second.address)
         assert anybody["leader"] in {1, 2, 3} - {second.id}
         refused = await complaint("transfer", "9", "--node", second.address, status=Status.REFUSED)
@@ -229,12 +229,12 @@ async def test_a_leader_is_followed_a_few_times_and_named_where_it_cannot_be_ask
     complaint = capsys.readouterr().err
     assert "ask node 2 at b:2" in complaint
     assert "only from its own machine" in complaint
-    # Two that take each other for the leader.
+    # Two nodes redirect to each other as the leader.
     answers["b:2"] = AdminError("ask node 1", "not-leader", 1, "a:1")
     asked.clear()
     assert _cli.main(["transfer", "--node", "a:1,b:2"]) == Status.REFUSED
     assert asked == ["a:1", "b:2", "a:1", "b:2"]
-    # What may have been done is not asked for elsewhere.
+    # A request that may have taken effect is not repeated at another node.
     for kind, status in (("lost", Status.UNKNOWN), ("unknown", Status.UNKNOWN), ("timed-out", Status.LATE)):
         answers |= {"a:1": AdminError("it is unclear", kind), "b:2": 2}  # type: ignore[arg-type]
         asked.clear()
@@ -337,7 +337,7 @@ async def test_what_is_no_node_is_known(answer: bytes | None) -> None:
         connected.set()
         with contextlib.suppress(ConnectionError):
             if answer is None:
-                await reader.read()  # it says nothing, and takes everything
+                await reader.read()  # read everything, and never answer
             else:
                 await reader.readexactly(14)
                 writer.write(answer)
@@ -352,7 +352,7 @@ async def test_what_is_no_node_is_known(answer: bytes | None) -> None:
 
 
 async def test_this_machines_own_address_is_this_machine() -> None:
-    """A node that listens on an address that others reach takes commands from its own machine, by whatever address."""
+    """A node that listens on a public address accepts commands from its own machine, from any of its addresses."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as route:
         try:
             route.connect(("192.0.2.1", 9))  # sends nothing
@@ -439,7 +439,7 @@ async def test_the_client_releases_the_gil_and_says_what_became_of_it(raft_clust
     async with raft_cluster(1, Adder) as cluster:
         leader = await cluster.leader()
         client = _core.AdminClient(leader.address, cluster=CLUSTER[1])
-        # The node, and its state machine, are in this process: nobody would answer if the call held the GIL.
+        # The node and its state machine run in this process: they could not answer if the call held the GIL.
         statuses = await asyncio.gather(*(asyncio.to_thread(client.status, 10.0) for _ in range(8)))
         assert {status["id"] for status in statuses} == {1}
         with pytest.raises(AdminError, match="no snapshot") as refused:

@@ -36,7 +36,7 @@ class Adder(aioraft.StateMachine[int]):
 
 
 async def three(raft_cluster: Any, path: pathlib.Path) -> dict[int, str]:
-    """Run a cluster of three that has added up to 55, and return where its nodes were."""
+    """Run a cluster of three until its total is 55, stop it, and return its nodes' addresses."""
     async with raft_cluster(3, Adder, data_dir=path) as cluster:
         leader = await cluster.leader()
         for number in range(1, 11):
@@ -83,7 +83,7 @@ async def test_one_node_goes_on_with_all_that_it_has(
         await node.ready(timeout=20)
         assert machine.total == 55
         assert await node.propose(b"1") == 56
-        # Who was left behind learns of it, and stops.
+        # A node of the old cluster learns of the recovery, and stops.
         old = aioraft.Node(
             id=3,
             members=members,
@@ -201,7 +201,7 @@ def recovered(data: pathlib.Path) -> dict[str, Any]:
 
 
 def started(number: int, members: dict[int, str], data: pathlib.Path, cluster: str | None = None) -> aioraft.Node[int]:
-    """Return a node to be started with `async with`. Without `cluster`, the directory says which one it is."""
+    """Return a node to be started with `async with`. Without `cluster`, the name is read from the directory."""
     cluster = cluster or json.loads(command("inspect", "--json", str(data)).stdout)["node"]["cluster"]
     return aioraft.Node(id=number, members=members, data_dir=data, state_machine=Adder(), cluster=cluster)
 

@@ -45,14 +45,14 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Served]]:
 
 
 def error(answer: tuple[int, Any], status: int) -> str:
-    """Return the one sentence of an answer that is to have this status."""
+    """Check an answer's HTTP status, and return its one-line error message."""
     assert answer[0] == status, answer
     said: str = answer[1] if isinstance(answer[1], str) else answer[1]["error"] + "\n"
     assert said.index("\n") == len(said) - 1 > 0
     return said
 
 
-# What it answers
+# Requests
 
 
 def test_what_is_written_at_one_node_is_read_at_every_other(served: list[Served]) -> None:
@@ -142,7 +142,7 @@ def test_the_dashboard_is_there(served: list[Served]) -> None:
     assert (status, page[:15]) == (200, "<!doctype html>")
     assert "aioraft_" in served[0].call("GET", "/raft/metrics")[1]
     until = time.monotonic() + DEADLINE_S
-    others = [{"http": one.url} for one in served[1:]]  # where it finds them
+    others = [{"http": one.url} for one in served[1:]]  # the peers' URLs, for the dashboard
     while [peer["metadata"] for peer in served[0].call("GET", "/raft/status")[1]["peers"]] != others:
         assert time.monotonic() < until
 
@@ -174,7 +174,7 @@ def test_a_token_keeps_others_from_the_keys(tmp_path: pathlib.Path) -> None:
                 assert "those who know the token" in error(served.call("GET", path, **headers), 401)
 
 
-# Its life
+# Starting and stopping
 
 
 def test_its_log_names_the_address_at_which_others_reach_it(tmp_path: pathlib.Path) -> None:
@@ -194,12 +194,12 @@ def test_it_hands_over_and_ends_and_keeps_what_it_has(tmp_path: pathlib.Path) ->
             watching.request("GET", "/raft/events")
             answer = watching.getresponse()
             answer.readline()
-            assert leader.end() == Status.OK  # whoever looks at the dashboard does not hold it up
+            assert leader.end() == Status.OK  # an open dashboard does not delay the exit
             answer.read()
         until = time.monotonic() + DEADLINE_S
         while others[0].call("GET", "/raft/status")[1]["leader"] not in {one.number for one in others}:
             assert time.monotonic() < until
-        # One of three is left: it answers from what it has, and says what became of the rest.
+        # One of three nodes is left: it serves stale reads, and other requests fail with a matching status.
         others[0].end(signal.SIGKILL)
         alone = others[1]
         assert alone.call("GET", "/keys/kept?stale") == (200, "yes")
@@ -254,7 +254,7 @@ def test_systemd_hears_when_it_is_ready_and_when_it_ends(
 
 
 def test_milliseconds_are_questioned(tmp_path: pathlib.Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken:  # so that it ends at once
+    with socket.create_server(("127.0.0.1", 0)) as taken:  # the port is taken, so the node exits at once
         file = tmp_path / "node.toml"
         file.write_text(f"""
             [node]

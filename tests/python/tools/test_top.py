@@ -1,4 +1,4 @@
-"""`aioraft top`: what it makes of the nodes' answers, and what it shows in a terminal."""
+"""`aioraft top`: how it interprets the nodes' answers, and what it shows in a terminal."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ NOW = 1000.0
 COLUMNS, LINES = 80, 24
 
 
-# What is made of the answers
+# Interpreting the answers
 
 
 def look(
     number: int, *, leader: int | None = 1, at: float = NOW, applied: int = 500, term: int = 5, **more: Any
 ) -> NodeAnswer:
-    """What node `number` of three says; the leader has 500 entries."""
+    """Return the answer of node `number` of three. The leader has 500 entries."""
     peers = [
         Peer(id=it, address=f"n{it}:1", connected=True, trouble=None, matched=matched, state="replicate")
         for it, matched in ((1, 500), (2, 490), (3, 0))
@@ -103,7 +103,7 @@ def test_three_that_are_well() -> None:
     assert (cluster.commits_per_s, cluster.trouble) == (200, None)
     assert [(row.id, row.role, row.lag, row.health) for row in cluster.rows] == [
         (1, "leader", 0, "ok"),
-        (2, "follower", 10, "ok"),  # so much its disk lacks
+        (2, "follower", 10, "ok"),  # its log lacks 10 entries
         (3, "follower", 500, "ok"),
     ]
     text = shown(cluster)
@@ -226,7 +226,7 @@ class Terminal:
             )
 
     def until(self, pattern: str) -> None:
-        """Read until it has shown what fits, since the last time."""
+        """Read until the output since the last call matches `pattern`."""
         until = time.monotonic() + DEADLINE_S
         while (found := re.search(pattern, self.output)) is None:
             left = until - time.monotonic()

@@ -1,4 +1,4 @@
-"""aioraft.coordination._holders: for how long a node believes in what it holds, by a clock and a core that are moved by hand.
+"""aioraft.coordination._holders: how long a node treats its claims as held, with a fake clock and a fake core.
 
 Tests rule L1 of docs/internals.md.
 """
@@ -31,7 +31,7 @@ TTL_S = 10.0
 
 
 class TableCore(StubCore):
-    """Remembers what was asked, and answers when the test says what."""
+    """A fake core that records requests. The test answers them with `answer`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -44,7 +44,7 @@ class TableCore(StubCore):
         return {"id": 1, "clock_ahead_ns": 0}
 
     def answer(self, verb: str, value: Any = None) -> None:
-        """Answer the oldest question of this kind."""
+        """Answer the oldest request of this kind."""
         place = [asked for asked, _ in self.asked].index(verb)
         _, future = self.asked.pop(place)
         if isinstance(value, Exception):
@@ -79,7 +79,7 @@ class TableCore(StubCore):
 
 
 class Clock:
-    """What leases are counted by."""
+    """A fake of the clock that measures leases."""
 
     now = 1000.0
 
@@ -107,7 +107,7 @@ async def held(core: TableCore, *, session_ttl: float = math.inf) -> tuple[Claim
 
 
 def live(claims: Claims, clock: Clock, seconds: float) -> None:
-    """Let the loop run on time for so long."""
+    """Advance the clock by `seconds`, with regular checks, as on an event loop that is not delayed."""
     until = clock.now + seconds
     while clock.now < until:
         clock.now = min(clock.now + 0.25, until)
@@ -125,7 +125,7 @@ async def test_a_lease_counts_from_before_it_was_asked_for(clock: Clock) -> None
     assert claim.token == 7
     clock.now += 3.9
     assert not claim.is_lost
-    clock.now += 0.1  # a tenth before its end, less what two clocks may differ by
+    clock.now += 0.1  # a tenth of the ttl before the lease ends, less the margin for clock drift
     assert claim.is_lost
     await claim.release()
 
@@ -186,12 +186,12 @@ async def test_it_is_renewed_after_a_third_and_lives_on_from_there(clock: Clock)
     live(claims, clock, 3.3)
     assert core.asked == []
     live(claims, clock, 0.1)
-    claims._check()  # one at a time
+    claims._check()  # only one renewal is in flight at a time
     assert [verb for verb, _ in core.asked] == ["renew"]
     clock.now += 5
     core.answer("renew")
     await settle()
-    clock.now += 3.5  # 12 seconds after it was had
+    clock.now += 3.5  # 12 seconds after the grant
     assert not claim.is_lost
     clock.now += 1
     assert claim.is_lost
@@ -203,7 +203,7 @@ async def test_a_loop_that_is_late_at_times_renews_sooner(clock: Clock) -> None:
     claims, claim = await held(core)
     live(claims, clock, 3)
     assert core.asked == []
-    clock.now += 3  # in which the machine has run other programs
+    clock.now += 3  # the process did not run during this time
     claims._check()
     core.answer("renew")
     await settle()
@@ -220,7 +220,7 @@ async def test_a_renewal_without_an_answer_is_followed_by_others_ever_more_slowl
     claims = Claims(core.as_core(), core.as_table(), None)
     acquiring = acquire(claims)
     await settle()
-    core.answer("acquire", 0)  # it waits in line, whatever its lease
+    core.answer("acquire", 0)  # the claim is queued, however long its lease is
     await settle()
     began = clock.now
     sent: list[int] = []
@@ -241,7 +241,7 @@ async def test_a_renewal_that_is_told_too_late_brings_nothing_back(clock: Clock)
     claim.on_lost = lost.set
     clock.now += 5
     claims._check()
-    clock.now += 4.5  # nothing of this loop has run meanwhile, and the table may have granted it to another
+    clock.now += 4.5  # the loop has not run meanwhile, and another node may have got the lock
     core.answer("renew")
     await asyncio.sleep(0)
     assert claim.is_lost
@@ -250,11 +250,11 @@ async def test_a_renewal_that_is_told_too_late_brings_nothing_back(clock: Clock)
 
 
 async def watched(core: TableCore, clock: Clock) -> tuple[Claims, Claim]:
-    """A claim that is held for so long that the cluster is to say when it is gone."""
+    """Return a claim that is held for so long that the node has asked to be notified of its loss."""
     claims, claim = await held(core)
     clock.now += 4
     claims._check()
-    assert [verb for verb, _ in core.asked] == ["renew"]  # and none for a lock of a moment
+    assert [verb for verb, _ in core.asked] == ["renew"]  # no "wait_lost" yet: short holds do without it
     core.answer("renew")
     await settle()
     for _ in range(2):
@@ -359,7 +359,7 @@ async def test_a_grant_that_later_renewals_have_overtaken_is_asked_for_again(clo
     core.answer("acquire", 6)
     acquiring = acquire(claims)
     await settle()
-    clock.now += 4 * TTL_S  # the state machine has much to apply, for which the answer waits
+    clock.now += 4 * TTL_S  # the answer waits for a backlog of the state machine
     claims._check()
     core.answer("renew")
     await settle()
@@ -375,7 +375,7 @@ async def test_a_grant_that_later_renewals_have_overtaken_is_asked_for_again(clo
 
 
 class ManyCore(TableCore):
-    """Answers each question in the loop's next turn, but those that wait for a loss, and counts them."""
+    """Counts requests, and answers each in the loop's next iteration, except those that wait for a loss."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -405,7 +405,7 @@ def _answer(future: asyncio.Future[Any], value: int) -> None:
 
 
 class Turns:
-    """How long the loop's turns are. What a collector does is not looked at."""
+    """Measures the length of the event loop's iterations, with the garbage collector off."""
 
     def __init__(self) -> None:
         self._lengths: list[float] = []
@@ -417,7 +417,7 @@ class Turns:
             self._lengths.append(time.thread_time() - began)
 
     def check(self) -> None:
-        # A turn may be held up by the machine now and then; work for all at once would take ten times as long.
+        # Allow two slow iterations on a busy machine. Handling all locks at once would take ten times as long.
         assert sorted(self._lengths)[-3] < 0.01
 
     def __enter__(self) -> Turns:
@@ -432,7 +432,7 @@ class Turns:
 async def test_the_work_for_fifty_thousand_locks_is_done_in_small_pieces(
     clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_holders._log, "disabled", True)  # a line for each of them is not what is measured
+    monkeypatch.setattr(_holders._log, "disabled", True)  # logging is not measured
     core = ManyCore()
     claims = Claims(core.as_core(), core.as_table(), None)
     many = 50_000

@@ -1,4 +1,4 @@
-"""aioraft.coordination._clock: leases are counted by a clock that is not slewed, and sleeps are.
+"""aioraft.coordination._clock: the clock for leases is not slewed, and includes the time that the machine sleeps.
 
 Tests rule L1 of docs/internals.md.
 """
@@ -14,11 +14,11 @@ from aioraft.coordination import _clock
 
 SECOND = 10**9
 BOOTTIME = 7
-"""Linux' CLOCK_BOOTTIME, which macOS has not."""
+"""Linux' CLOCK_BOOTTIME, which macOS lacks."""
 
 
 class Machine:
-    """Its clocks, as the kernel gives them: while it is awake, a slewed one gains or loses."""
+    """A fake of the kernel's clocks. The slewed clock gains or loses time while the machine is awake."""
 
     def __init__(self) -> None:
         self.awake = 5 * SECOND

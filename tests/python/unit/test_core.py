@@ -1,4 +1,4 @@
-"""aioraft._core.Core over an echo: what its calls take and give, room, contexts, logging, and the garbage collector."""
+"""aioraft._core.Core on the echo driver: arguments, results, backpressure, contexts, logging and garbage collection."""
 
 from __future__ import annotations
 
@@ -241,7 +241,7 @@ async def test_other_tasks_run_while_a_backlog_is_applied() -> None:
 
 
 def every_use(core: Core) -> dict[str, Callable[[], Any]]:
-    """All but `status` and `metrics`, which any thread may call."""
+    """Return every use of the core except `status` and `metrics`, which any thread may call."""
     return {
         **waiting_calls(core),
         "start": core.start,
@@ -343,7 +343,7 @@ async def test_an_address_that_is_taken_fails_the_start() -> None:
     await first.close(0)
 
 
-# Room
+# Backpressure
 
 
 @on_every_loop
@@ -404,7 +404,7 @@ async def test_those_who_wait_for_room_never_exceed_it() -> None:
 async def test_more_than_may_wait_for_apply_goes_through_all_the_same() -> None:
     core = await started(config=aioraft.Config(max_unapplied_bytes=2048, entry_cache_bytes=0))
     calls = [core.propose(bytes(100), None) for _ in range(2000)]
-    huge = core.propose(bytes(1 << 20), None)  # by itself longer than all that may wait
+    huge = core.propose(bytes(1 << 20), None)  # larger than `max_unapplied_bytes` by itself
     assert set(await asyncio.gather(*calls)) == {bytes(100)}
     assert len(await huge) == 1 << 20
     assert core.applied == 2001
@@ -436,7 +436,7 @@ async def test_a_reader_cancelled_at_every_step_loses_nothing() -> None:
         try:
             got = await step
         except asyncio.CancelledError:
-            if attempt % 100 == 0:  # so that it ends, however slow the driver is
+            if attempt % 100 == 0:  # so that the test ends, however slow the driver is
                 read.append((await anext(commits)).index)
             continue
         read += [entry.index for entry in got] if batches else [got.index]
@@ -610,7 +610,7 @@ async def test_a_finalizer_may_call_back() -> None:
         return Caller() if entry.data == b"caller" else entry.data
 
     core = await started(Scripted(script))
-    core.propose(b"caller", None).cancel()  # nobody takes its result
+    core.propose(b"caller", None).cancel()  # its result is never retrieved
     core.propose_many([b"caller", b"plain"], None).cancel()
     await core.read_barrier(None)
     while len(late) < 2:
@@ -669,7 +669,7 @@ async def test_closing_gives_back_threads_and_descriptors() -> None:
         assert any(name.startswith("aioraft-echo") for name in driver_threads())
         await core.propose(b"x", None)
         await core.close(0)
-        wait_without_threads()  # no event of the loop is needed for that any more
+        wait_without_threads()  # the threads end without the loop's help
 
     await live()
     gc.collect()

@@ -1,4 +1,4 @@
-"""aioraft._core.Core over an echo: what `apply` and `apply_batch` may do, and what becomes of the node."""
+"""aioraft._core.Core on the echo driver: what `apply` and `apply_batch` may do, and how that affects the node."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ async def test_what_differs_between_replicas_stops_the_node(error: BaseException
     machine = Scripted(raises(error))
     core = await started(machine)
     assert await core.propose(b"before", None) == b"before"
-    calls = core.propose(b"raise", None), core.propose(b"after", None)  # the first of them leaves at once
+    calls = core.propose(b"raise", None), core.propose(b"after", None)  # the first one is sent at once
     many = core.propose_many([b"after", b"after"], None)
     waits = core.wait_applied(100), core.wait_leadership(core.leadership[0]), core.read_barrier(None)
     await asyncio.wait([*calls, *waits])
@@ -122,9 +122,9 @@ async def test_what_differs_between_replicas_stops_the_node(error: BaseException
         assert type(raised) is aioraft.FatalError
         assert raised.__cause__ is error
         assert name(error) in str(raised)
-    unknown = aioraft.Outcome.UNKNOWN  # of what was proposed
+    unknown = aioraft.Outcome.UNKNOWN  # the outcome of the proposals
     assert [raised.outcome for raised in failed] == [unknown, unknown, None, None, None, unknown, unknown]
-    assert len(set(map(id, failed))) == len(failed)  # a traceback of its own for each
+    assert len(set(map(id, failed))) == len(failed)  # each call has its own exception and traceback
     assert machine.seen == [1, 2]
     assert core.applied == 1
     assert type(core.stopped) is aioraft.FatalError
@@ -157,11 +157,11 @@ async def test_a_group_is_looked_into_at_any_depth() -> None:
         raise errors[int(entry.data)]
 
     core = await started(Scripted(script))
-    # Only the types: nothing can print so deep a group.
+    # Compare only the types: so deep an exception group cannot be printed.
     kinds = [type(await outcome(core.propose(number, None))) for number in (b"0", b"1")]
     assert kinds == [aioraft.ApplyError, aioraft.FatalError]
     await core.close(0)
-    while errors:  # CPython takes so deep a group apart only from outside
+    while errors:  # CPython can free so deep a group only one level at a time
         inner = errors.pop()
         while isinstance(inner, ExceptionGroup):
             (inner,) = inner.exceptions
@@ -187,7 +187,7 @@ def test_what_ends_the_program_is_passed_on(error: BaseException, kind: str) -> 
         assert type(raised) is type(error)
         try:
             runner.run(close())
-        except RuntimeError:  # uvloop has kept a stop from the interrupted run, also without a core
+        except RuntimeError:  # uvloop keeps a stop request from the interrupted run, even without a core
             assert kind == "uvloop"
             runner.run(close())
     fatal = calls[0].exception()
@@ -231,7 +231,7 @@ async def test_closing_from_inside() -> None:
     calls = [core.propose(b"x", None) for _ in range(1000)]
     await asyncio.wait(calls)
     await closing[0]
-    assert machine.seen == [1, 2]  # the one that closed is the last
+    assert machine.seen == [1, 2]  # the entry whose `apply` closed the node is the last
     assert [call.result() for call in calls[:2]] == [b"x"] * 2
     assert {type(call.exception()) for call in calls[2:]} == {aioraft.NodeClosedError}
     assert core.applied == 2

@@ -1,4 +1,4 @@
-"""aioraft._core.Core over an echo: every await, however it ends: cancelled, timed out, closed under it."""
+"""aioraft._core.Core on the echo driver: every call can be cancelled, time out, or be ended by `close`."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ CALLS = [
 @pytest.mark.parametrize("interrupt", INTERRUPTIONS, ids=lambda interrupt: interrupt.__name__)
 @on_every_loop
 async def test_an_interrupted_await_raises_what_it_raises_elsewhere(interrupt: Interruption, name: str) -> None:
-    # Without a majority, so that nothing ends by itself; and full, for those who wait for room.
+    # There is no majority, so no call ends by itself. One proposal fills the queue, so `wait_room` blocks.
     core = make_core(members=3, config=aioraft.Config(max_pending_proposals=1))
     if name != "start":
         await core.start()
@@ -256,7 +256,7 @@ async def test_the_nearer_of_two_deadlines_counts() -> None:
     await core.close(0)
 
 
-# Closing under calls
+# Closing with calls in flight
 
 
 def calls_in_flight(core: Core) -> dict[str, asyncio.Future[Any]]:
@@ -268,7 +268,7 @@ async def test_closing_ends_every_call() -> None:
     core = await started(members=3, config=aioraft.Config(max_pending_proposals=1))
     calls = calls_in_flight(core)
     first = core.close(3600)
-    second = core.close(0)  # the shorter one takes over
+    second = core.close(0)  # the shortest timeout applies
     third = core.close(3600)
     await asyncio.gather(first, second, third)
     del calls["read_applied"]  # may have been answered

@@ -1,4 +1,4 @@
-"""aioraft._core.Core over an echo: what `snapshot` may return and raise, and what `restore` gets and may do.
+"""aioraft._core.Core on the echo driver: what `snapshot` may return and raise, and what `restore` gets and may do.
 
 Tests rule C3 of docs/internals.md.
 """
@@ -37,11 +37,11 @@ from core_help import (
 )
 
 MIB = 1 << 20
-VALUE = bytes(range(256)) * 40_000  # 10 MB: more than waits at once
+VALUE = bytes(range(256)) * 40_000  # 10 MB: more than is buffered at once
 
 
 class Held(bytes):
-    """A subclass, which may do anything."""
+    """A subclass of bytes, which could override any method."""
 
 
 def generator(*chunks: Any) -> Iterator[Any]:
@@ -92,7 +92,7 @@ async def test_what_is_returned_is_restored(form: str, tmp_path: pathlib.Path) -
 
 @on_every_loop
 async def test_it_is_the_state_between_two_entries() -> None:
-    """Also of a generator, which begins at once, and whatever is proposed meanwhile."""
+    """This holds for a generator too, which is started at once, and while more commands are proposed."""
     captured: list[list[int]] = []
 
     def state() -> Iterator[bytes]:
@@ -250,7 +250,8 @@ def test_what_ends_the_program_is_passed_on(error: BaseException, place: str, ki
 
     with asyncio.Runner(loop_factory=LOOPS[kind]) as runner:
         assert refusal(lambda: runner.run(main())) is error
-        with contextlib.suppress(RuntimeError):  # uvloop keeps a stop from the interrupted run, also without a core
+        # Uvloop keeps a stop request from the interrupted run, even without a core.
+        with contextlib.suppress(RuntimeError):
             runner.run(asyncio.sleep(0.001))
         runner.run(close())
 
@@ -283,7 +284,7 @@ async def test_a_disk_that_takes_no_more_fails_the_snapshot_and_not_the_node(
         assert [record for record in caplog.records if record.name == "aioraft.snapshot"] == []
         caplog.clear()
     end = time.monotonic() + DEADLINE
-    while len(closed) < 2:  # the thread is told when it looks
+    while len(closed) < 2:  # the serialising thread notices the failure a little later
         assert time.monotonic() < end
         await asyncio.sleep(0.001)
     assert closed == ["MainThread", "aioraft-serialise"]
@@ -311,7 +312,7 @@ async def test_other_tasks_run_between_two_slow_chunks() -> None:
 
 
 def test_a_thread_that_serialises_lets_the_loop_have_its_turns(tmp_path: pathlib.Path) -> None:
-    """However long the interpreter lets a thread keep the GIL."""
+    """This holds however long the interpreter's switch interval is."""
     chunks = 500
 
     def serialise() -> Iterator[bytes]:
@@ -352,7 +353,7 @@ async def test_what_was_returned_is_let_go(form: Callable[[bytes], Any]) -> None
     await core.close(0)
     wait_without_threads()
     end = time.monotonic() + DEADLINE
-    while sys.getrefcount(value) > before:  # the thread that serialises may still be on its way out
+    while sys.getrefcount(value) > before:  # the serialising thread may still be exiting
         assert time.monotonic() < end
         await asyncio.sleep(0.001)
 
@@ -448,7 +449,7 @@ async def test_the_last_seconds_are_enough_for_a_short_one() -> None:
 
 
 async def taken(folder: pathlib.Path, make: Callable[[], Any], entries: int = 3) -> None:
-    """Leave a snapshot of `entries` entries there."""
+    """Write a snapshot of `entries` entries into `folder`."""
     core = await started(Snapshotting(make), data_dir=folder)
     await core.propose_many([b"x"] * entries, None)
     assert await core.snapshot(None) == entries

@@ -1,4 +1,4 @@
-"""aioraft._errors: the hierarchy is as drawn, and each error says what became of the proposal."""
+"""aioraft._errors: the hierarchy matches the module's diagram, and each error states the proposal's outcome."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the imports of aioraft load: a program that only reads its version, or has pytest installed, waits for no more."""
+"""aioraft imports lazily: a program that only reads its version, or only runs pytest, loads little of it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PUBLIC = ["coordination", "objects", "raw", "sync"]
 
 
 def loaded_by(program: str, *, after: str = "") -> list[str]:
-    """Return the modules that a program loads in an interpreter of its own, but for those that are there `after`."""
+    """Return the modules that `program` loads in a new interpreter, except those that `after` has loaded first."""
     program = f"import json, sys\n{after}\nbefore = set(sys.modules)\n{program}\nprint(json.dumps([*set(sys.modules) - before]))"
     done = subprocess.run([sys.executable, "-c", program], stdout=subprocess.PIPE, check=True, text=True)
     found: list[str] = json.loads(done.stdout)
@@ -62,7 +62,7 @@ def test_each_public_module_can_be_the_first(module: str) -> None:
 
 def test_what_a_test_puts_in_place_of_a_name_stays() -> None:
     with unittest.mock.patch("aioraft.Node") as node:
-        from aioraft import testing  # which is no name of `aioraft` until it is imported
+        from aioraft import testing  # not an attribute of `aioraft` until it is imported
 
         assert "Cluster" in dir(testing)
         assert not hasattr(aioraft, "Nod")

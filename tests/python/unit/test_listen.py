@@ -1,4 +1,4 @@
-"""Where a node listens: nothing that others can reach, unless one says so."""
+"""Where a node listens: by default, on no address that other machines can reach."""
 
 from __future__ import annotations
 

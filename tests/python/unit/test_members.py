@@ -1,4 +1,4 @@
-"""The arguments of Node: refused before anything is opened."""
+"""Invalid arguments of Node are refused before anything is opened."""
 
 from __future__ import annotations
 

@@ -90,7 +90,8 @@ def test_a_counter_is_read_and_set_at_once() -> None:
 def test_a_set_in_one_command() -> None:
     replicas = alone(Set[int])
     assert replicas.apply(Set[int].update.encode("it", [3, 1, 3, 2])) == 3
-    reading: Any = replicas.machines[0].snapshot()  # one of them takes a snapshot, and must come to the same
+    # Only one replica is taking a snapshot; the results must still agree.
+    reading: Any = replicas.machines[0].snapshot()
     assert [replicas.apply(Set[int].pop.encode("it")) for _ in range(2)] == [2, 1]
     replicas.apply(Set[int].update.encode("it", [1, 4]))
     assert [replicas.apply(Set[int].pop.encode("it")) for _ in range(4)] == [4, 1, 3, None]
@@ -122,7 +123,7 @@ def test_the_keys_of_a_dict_come_in_pages() -> None:
 
 
 def test_a_list_does_what_pythons_does() -> None:
-    """Any commands, in the same order on a list of Python's."""
+    """Applies the same random operations to a replicated List and to a Python list."""
     rng, expected, replicas = random.Random(5), list[int](), alone(List[int])
     for n in range(2000):
         index = rng.randint(-len(expected) - 2, len(expected) + 1)
@@ -259,7 +260,7 @@ def test_the_next_page_of_keys_goes_over_few_of_them(monkeypatch: pytest.MonkeyP
     target = replicas.target("it")
     first: Any = ask(target, "keys", "", None, 100)
     replicas.apply(Dict[int].put.encode("it", "00100 is new", 1))
-    monkeypatch.setattr(Table, "__iter__", None)  # over all keys
+    monkeypatch.setattr(Table, "__iter__", None)  # iterating over all keys would now fail
     assert ask(target, "keys", "", first[-1], 2) == ["00100", "00100 is new"]
 
 
@@ -324,15 +325,15 @@ def test_when_a_key_runs_out() -> None:
     replicas.apply(Dict[int].put.encode("it", "a", 1, ttl=10))
     replicas.apply(Dict[int].put.encode("it", "b", 1, ttl=5))
     replicas.apply(Dict[int].put.encode("it", "c", 1, ttl=5))
-    replicas.apply(Dict[int].put.encode("it", "c", 1), after=1)  # for good
-    replicas.apply(Dict[int].put.encode("it", "b", 2, ttl=5), after=1)  # from now on
+    replicas.apply(Dict[int].put.encode("it", "c", 1), after=1)  # removes the ttl
+    replicas.apply(Dict[int].put.encode("it", "b", 2, ttl=5), after=1)  # the ttl starts again
     replicas.restart()
     replicas.pass_time(4.5)
     assert list(replicas.target("it")._items) == ["a", "b", "c"]
     replicas.pass_time(0.5)
     assert list(replicas.target("it")._items) == ["a", "c"]
     replicas.restart()
-    assert not replicas.apply(Dict[int].delete.encode("it", "a"), after=3)  # a command sees it as well
+    assert not replicas.apply(Dict[int].delete.encode("it", "a"), after=3)  # a command sees the expiry too
     assert replicas.target("it")._alarm is None
     with pytest.raises(ValueError, match=r"0\.0 seconds: it must be a positive number"):
         replicas.apply(Dict[int].put.encode("it", "a", 1, ttl=0))
@@ -363,7 +364,7 @@ async def test_a_watch_misses_nothing(cluster: Cluster[Any]) -> None:
     one, two, _ = dicts(cluster)
     await one.put("a/1", 1)
     await one.put("b/1", 1)
-    assert await two.size() == 2  # this node has them as well
+    assert await two.size() == 2  # the second node has applied both
     watch = two.watch("a/")
     mirror: dict[str, int] = {"old": 0}
     first = await anext(watch)
@@ -391,7 +392,7 @@ async def test_a_watch_misses_nothing(cluster: Cluster[Any]) -> None:
 @pytest.mark.asyncio
 async def test_a_watch_goes_on_at_another_node(cluster: Cluster[Any]) -> None:
     one, two, three = dicts(cluster)
-    three.watch()  # from now on this node remembers
+    three.watch()  # from now on this node records changes
     await one.put("a", 1)
     last = await anext(two.watch())
     while "a" not in last.items:
@@ -491,9 +492,9 @@ async def test_what_a_crashed_consumer_had_comes_back(tmp_path: pathlib.Path) ->
         await one.put("work")
         first = await three.get(lease=SOON_S)
         await cluster.crash(3)
-        second = await one.get(lease=LONG_S)  # woken by time alone
+        second = await one.get(lease=LONG_S)  # woken by the expiry of the first lease
         assert (first.item, second.item) == ("work", "work")
-        assert not await one.done(first.lease)  # too late, and it harms nobody
+        assert not await one.done(first.lease)  # too late, so it has no effect
         assert await one.done(second.lease)
 
 
@@ -520,7 +521,8 @@ async def test_who_closes_after_a_cancelled_get_has_given_the_item_back() -> Non
             async with cluster.connect() as client:
                 mine = Queue[str].on(client, "it")
                 getting = [asyncio.create_task(mine.get(lease=3600)) for _ in range(5)]
-                await asyncio.sleep(0.001 * (turn % 5))  # from before the first question to behind the last answer
+                # Cancel anywhere from before the first request to after the last answer.
+                await asyncio.sleep(0.001 * (turn % 5))
                 await jobs.put(str(turn))
                 for task in getting:
                     task.cancel()
@@ -558,7 +560,7 @@ async def test_who_closes_while_a_cancelled_get_takes_an_item_gives_it_back(monk
 
 
 class Books(aioraft.Replicated):
-    """Has a private field, whose name is the application's affair."""
+    """Has a private field. The application may choose any name for it."""
 
     _returning: list[str]
 
@@ -671,7 +673,7 @@ def test_a_full_queue_takes_no_more() -> None:
     with pytest.raises(OverflowError, match="the queue is full, with 2 items"):
         replicas.apply(Queue[str].put.encode("it", "three"))
     job = replicas.apply(Queue[str].take.encode("it"))
-    with pytest.raises(OverflowError):  # it is not done yet
+    with pytest.raises(OverflowError):  # a job that is taken but not done still counts
         replicas.apply(Queue[str].put.encode("it", "three"))
     replicas.apply(Queue[str].done.encode("it", job.lease))
     replicas.apply(Queue[str].put.encode("it", "three"))
@@ -760,7 +762,7 @@ def test_an_item_that_fails_too_often_is_set_aside() -> None:
 
 
 def test_a_queue_as_the_former_build_knew_it(caplog: pytest.LogCaptureFixture) -> None:
-    """What stands in its log, and what its clients send, comes to what it came to there."""
+    """Commands in the former build's log, and from its clients, have the same results as in that build."""
     replicas = alone(lambda: Queue[str](maxsize=1, attempts=1))
 
     def former(command: str, *arguments: object) -> Any:

@@ -1,4 +1,4 @@
-"""aioraft.objects: what an object is made of, and that it comes out of a snapshot as it went in."""
+"""aioraft.objects: the fields of an object, and that a snapshot restores them unchanged."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Item:
 
 
 class Store(aioraft.Replicated):
-    """Has a state of every sort."""
+    """Has fields of every kind."""
 
     count: int = 0
     weight: float = 0
@@ -235,7 +235,7 @@ def test_what_this_node_does_not_know_stops_it() -> None:
             replicas.apply(data)
     with pytest.raises(ObjectsMismatch, match="takes other arguments on this node"):
         replicas.apply(head("it", "make", 1) + b"\x91\x01")
-    assert not issubclass(ObjectsMismatch, Exception)  # else it would be a result, and the command skipped
+    assert not issubclass(ObjectsMismatch, Exception)  # otherwise it would become the command's result
 
 
 class Sized(aioraft.Replicated, Generic[T]):
@@ -264,7 +264,7 @@ def test_a_type_parameter_is_what_values_are_read_as(make: type[Sized[Place]]) -
 
 
 def nested(levels: int) -> Any:
-    """Return so many lists inside each other."""
+    """Return lists nested `levels` deep."""
     value: Any = 1
     for _ in range(levels):
         value = [value]
@@ -273,7 +273,7 @@ def nested(levels: int) -> Any:
 
 @dataclasses.dataclass
 class Marked(Item):
-    """Has more than who expects an `Item` reads, and passes over."""
+    """Has an extra field, which a decoder that expects an `Item` skips."""
 
     mark: Any
 
@@ -339,7 +339,7 @@ def test_a_command_that_nests_too_deeply_stops_no_node(levels: int) -> None:
 
 
 def test_a_stack_that_a_command_has_used_up_is_no_result() -> None:
-    with pytest.raises(RecursionError):  # other nodes may have had more of it
+    with pytest.raises(RecursionError):  # other nodes may have had more stack left
         alone(Nested).apply(Nested.use_up_the_stack.encode("it"))
 
 
@@ -347,7 +347,7 @@ def test_a_stack_that_a_command_has_used_up_is_no_result() -> None:
 
 
 class Chunked(Adder):
-    """Says what it was restored from."""
+    """Records the data that it was restored from."""
 
     def snapshot(self) -> Any:
         return iter([b"1", b"23"])
@@ -509,7 +509,7 @@ def test_a_snapshot_that_nobody_reads_to_its_end_costs_nothing_for_long() -> Non
 
 
 def test_commands_of_one_kind_only() -> None:
-    assert OBJECT == 4  # in every log there is
+    assert OBJECT == 4  # existing logs contain this number
 
 
 WITHOUT_MSGSPEC = """

@@ -1,4 +1,4 @@
-"""aioraft.objects.Table: a dict, whatever snapshots are being read meanwhile."""
+"""aioraft.objects.Table behaves like a dict, even while snapshots of it are being read."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_changes_are_as_cheap_as_before_once_a_snapshot_was_read() -> None:
         table[key] += 1
     assert sum(len(keys) for keys, _ in reader) == 9
     for _ in table:
-        table[0] = 0  # no key comes or goes
+        table[0] = 0  # no key is added or removed
     assert table._reader is None
     assert list(table.values()) == [0, *range(2, 10)]
 
@@ -104,7 +104,7 @@ def test_parts_are_small() -> None:
 
 
 def test_its_digest_is_that_of_earlier_builds() -> None:
-    """Nodes of several builds compare theirs."""
+    """Nodes of different builds compare their digests."""
     table: Table[str | int, object] = Table()
     table.update({"bolt": 1, "Schraube ß": [2], "\ud800": None, 7: "x", -(10**20): b"y"})
     table["bolt"] = 3

@@ -46,7 +46,7 @@ class New(aioraft.Replicated):
 
 
 def builds(*kinds: Callable[[], aioraft.StateMachine[int]]) -> Callable[[], aioraft.StateMachine[int]]:
-    """One after the other for the nodes of a cluster, and the last one for all that follow."""
+    """Return a factory that uses `kinds` in order, and the last one for all further calls."""
     left = itertools.chain(kinds, itertools.repeat(kinds[-1]))
     return lambda: next(left)()
 
@@ -63,7 +63,7 @@ def new() -> Objects:
 async def test_a_rolling_upgrade(tmp_path: pathlib.Path) -> None:
     async with Cluster(3, builds(new, old, old, new), data_dir=tmp_path) as cluster:
         upgraded, before = New.on(cluster.nodes[0], "it"), Old.on(cluster.nodes[1], "it")
-        assert await upgraded.add(99) == 99  # as all of them know it
+        assert await upgraded.add(99) == 99  # runs in the version that all nodes know
         assert await before.add(2) == 101
         limiting = asyncio.create_task(upgraded.limit(50))
         adding = asyncio.create_task(upgraded.add(1, times=2))
@@ -72,9 +72,9 @@ async def test_a_rolling_upgrade(tmp_path: pathlib.Path) -> None:
         assert not limiting.done()
         assert not adding.done()
         await cluster.restart(3)
-        await asyncio.gather(limiting, adding)  # the last voter has said that it knows them
+        await asyncio.gather(limiting, adding)  # the last voter has announced the new commands
         await upgraded.limit(50)
-        await cluster.nodes[2].read_barrier()  # until it has heard what the others know, it uses what it is sure of
+        await cluster.nodes[2].read_barrier()  # until it knows what the others support, it uses the old version
         assert await New.on(cluster.nodes[2], "it").add(1) == 50
         assert await upgraded.add(7) == 50
 
@@ -124,7 +124,7 @@ async def test_objects_come_to_an_application_by_a_rolling_upgrade(tmp_path: pat
         assert await first.propose(b"1") == 6
         await cluster.nodes[1].snapshot()
         await cluster.restart(2)
-        assert await cluster.nodes[2].propose(b"1") == 7  # which knows of no objects, and lives
+        assert await cluster.nodes[2].propose(b"1") == 7  # this node has no objects, and keeps running
         assert not counting.done()
         third = await cluster.restart(3)
         assert await counting == 1
@@ -132,7 +132,7 @@ async def test_objects_come_to_an_application_by_a_rolling_upgrade(tmp_path: pat
 
 
 class Begun(Old):
-    """Begins as its node was told."""
+    """Takes its initial value from an argument, which can differ between nodes."""
 
     def __init__(self, total: int) -> None:
         self.total = total
@@ -149,7 +149,7 @@ async def test_a_setting_that_differs_between_nodes_counts_once(tmp_path: pathli
         await cluster.nodes[2].snapshot()
         await cluster.crash(3)
         again = Begun.on(await cluster.restart(3), "it")
-        assert await again.add(-2) == total - 1  # as it was in a new one, and is in no snapshot
+        assert await again.add(-2) == total - 1  # back at the initial value, which a snapshot omits
         await cluster.nodes[2].snapshot()
         await cluster.crash(3)
         assert await Begun.on(await cluster.restart(3), "it").add(0) == total - 1
@@ -167,7 +167,7 @@ class Ticking(aioraft.Replicated):
 
 
 class Stepping(Ticking):
-    """The next build of it, whose `wake` does something else once a command has said so."""
+    """The next build of `Ticking`. Its `wake` behaves differently once a command has changed `step`."""
 
     step: int = 1
 

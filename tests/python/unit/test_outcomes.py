@@ -1,4 +1,4 @@
-"""aioraft._outcomes: what nodes write for clients, and what those read."""
+"""aioraft._outcomes: how nodes encode results and exceptions for clients, and how clients decode them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`aioraft._patroni`: the process of this machine's node, and what it is told."""
+"""`aioraft._patroni`: the process of this machine's node, and its settings."""
 
 from __future__ import annotations
 

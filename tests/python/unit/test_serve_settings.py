@@ -1,4 +1,4 @@
-"""The file of `aioraft serve`: the example names every key, and each mistake is one sentence that says what is right."""
+"""The configuration file of `aioraft serve`: the example explains its keys, and each mistake gets a one-line error."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ NODE = '[node]\nid = 1\nmembers = {1 = "127.0.0.1:7401"}\ndata_dir = "data/{id}"
 
 
 def all_keys() -> dict[str, dict[str, Any]]:
-    """What the example says when none of its keys is a comment."""
+    """Return the example's settings, with all keys uncommented."""
     return tomllib.loads(re.sub(r"^#(?=\w+ = )", "", example(), flags=re.MULTILINE))
 
 
 def test_the_example_explains_every_key() -> None:
     found = {section: set(keys) for section, keys in all_keys().items()}
-    assert found.pop("config") < set(SECTIONS["config"])  # for the rest there is the reference
-    assert found.pop("objects")  # whose keys are names
+    assert found.pop("config") < set(SECTIONS["config"])  # the other options are in the reference
+    assert found.pop("objects")  # its keys are the names of objects
     assert found == {section: set(keys) for section, keys in SECTIONS.items() if section != "config"}
     lines = example().splitlines()
     for number, line in enumerate(lines):
-        if re.match(r"#?\w+ = ", line):  # itself, or the first of those that stand together
+        if re.match(r"#?\w+ = ", line):  # each key, or each run of keys, needs a comment above it
             while re.match(r"#?\w+ = ", lines[number]):
                 number -= 1
             assert lines[number].startswith("# "), line
@@ -117,7 +117,7 @@ def test_the_environment_says_what_the_file_says() -> None:
         "AIORAFT_SERVE_CONFIG_INSECURE": "True",
         "AIORAFT_SERVE_CONFIG_ADMIN_FROM": "anywhere",
         "AIORAFT_SERVE_OBJECTS_HITS": "Counter",
-        "AIORAFT_SERVE_PORT": "tcp://10.0.0.1:80",  # Kubernetes says it of a Service called aioraft-serve
+        "AIORAFT_SERVE_PORT": "tcp://10.0.0.1:80",  # Kubernetes sets this for a Service called aioraft-serve
         "AIORAFT_SERVE_SERVICE_HOST": "10.0.0.1",
     }
     assert is_told_by(environment)

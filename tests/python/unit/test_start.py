@@ -1,4 +1,4 @@
-"""What only start() can see: a mistake in the arguments is a ConfigError, a disk that fails a FatalError."""
+"""Errors that only start() can detect: a wrong argument is a ConfigError, and a failing disk is a FatalError."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`aioraft.sync` has what the asynchronous surface has, name for name and argument for argument."""
+"""`aioraft.sync` has the same names and arguments as the asynchronous API."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ PAIRS: dict[type, type] = {
     coordination.Tick: aioraft.sync.Tick,
 }
 OTHERWISE = {"aclose": "close", "objects": "object", "__aenter__": "__enter__", "__anext__": "__next__"}
-"""Names that cannot be the same, and `object`, which takes the place of objects that only an event loop can use."""
+"""Names that differ in `aioraft.sync`. `object` replaces `objects`, whose values only an event loop can use."""
 
 
 def names(kind: type) -> set[str]:
@@ -95,7 +95,7 @@ def test_every_ready_made_object_has_its_twin() -> None:
 
 
 class Prices(objects.Dict[float]):
-    """A ready-made class with more to it."""
+    """A subclass of a ready-made class, with another command."""
 
     @aioraft.command
     def halve(self, item: str) -> None: ...
