@@ -22,7 +22,7 @@ from ._errors import ApplyError, ConfigError, RemoteError
 if TYPE_CHECKING:
     from ._state_machine import StateMachine
 
-__all__ = ["answer_of", "ask", "decode", "msgpack", "of_error", "of_result", "too_long", "written"]
+__all__ = ["answer_of", "ask", "decode", "decoder", "msgpack", "of_error", "of_result", "too_long", "written"]
 
 _RESULT: Final = b"\0"
 _ERROR: Final = b"\1"
@@ -42,6 +42,7 @@ _LOCAL: Final = (OSError, MemoryError, RecursionError, BaseExceptionGroup)
 
 
 def of_result(value: object) -> bytes:
+    """Encode a result. `Machine::encode_directly` in src/bridge/machine.rs does the same, if there is no error."""
     try:
         return _RESULT + _encoder()(value)
     except Exception as error:
@@ -106,7 +107,7 @@ def _error(module: str, name: str, text: str, args: list[Any] | None) -> Excepti
 
 def decode(outcome: bytes) -> Any:
     """Return a result as builtin types; raise the error if the call has failed."""
-    return _decoder()(written(outcome))
+    return decoder()(written(outcome))
 
 
 async def answer_of(asked: Awaitable[Any]) -> Any:
@@ -137,6 +138,7 @@ def _encoder() -> Callable[[object], bytes]:
 
 
 @functools.cache
-def _decoder() -> Callable[[bytes], Any]:
+def decoder() -> Callable[[bytes], Any]:
+    """Return the function that decodes a result of `written` as builtin types."""
     decode: Callable[[bytes], Any] = msgpack().Decoder().decode
     return decode

@@ -7,6 +7,7 @@ use pyo3::exceptions::{
     PyBaseException, PyBaseExceptionGroup, PyException, PyMemoryError, PyOSError, PyRecursionError, PyTypeError,
 };
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyList};
 use pyo3::{ffi, intern, PyTraverseError};
 
@@ -85,11 +86,29 @@ impl Machine {
 
     /// Encodes a result for a client.
     pub fn encode(&self, py: Python<'_>, outcome: &ApplyOutcome<'_>) -> PyResult<Vec<u8>> {
+        match outcome.as_ref().map(|value| self.encode_directly(value)) {
+            Ok(Ok(encoded)) if encoded.len() <= ANSWER_BYTES_MAX => return Ok(encoded),
+            Ok(Err(error)) if !error.is_instance_of::<PyException>(py) => return Err(error),
+            // The Python functions turn a failure into an error for the client.
+            _ => {}
+        }
         let (method, value) = match outcome {
             Ok(value) => (intern!(py, "of_result"), value.clone()),
             Err(error) => (intern!(py, "of_error"), error.value(py).clone().into_any()),
         };
         self.limit_length(&self.outcomes.bind(py).call_method1(method, (value,))?)
+    }
+
+    /// Does what `_outcomes.of_result` does if the value can be encoded, without running Python code. Every node encodes
+    /// the result of each command of a client.
+    fn encode_directly(&self, value: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+        static ENCODER: PyOnceLock<(Vec<u8>, Py<PyAny>)> = PyOnceLock::new();
+        let py = value.py();
+        let (prefix, encode) = ENCODER.get_or_try_init(py, || {
+            let outcomes = self.outcomes.bind(py);
+            PyResult::Ok((outcomes.getattr("_RESULT")?.extract()?, outcomes.call_method0("_encoder")?.unbind()))
+        })?;
+        Ok([prefix, encode.bind(py).call1((value,))?.cast::<PyBytes>()?.as_bytes()].concat())
     }
 
     /// The encoded answer, or an encoded error if it is too long.
