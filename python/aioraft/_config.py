@@ -76,7 +76,8 @@ class Config:
     release_locks_on_exit: bool = True
     """If this process is killed, its locks are released at once, not after their `ttl`. For that the leader (for a
     client: the node that it is connected to) must run on the same Linux machine, as the same user and in the same PID
-    namespace. Set it to False if work under a lock can outlive the process, for example in a subprocess."""
+    namespace. Set it to False if work under a lock can outlive the process, for example in a subprocess. In any case,
+    a restarted node releases the locks of its former process when it first uses a lock, election or timer."""
     max_entry_bytes: int = 8 * _MIB
     """The longest command; a longer one is refused with `ProposalTooLargeError`."""
     max_pending_proposals: int = 65_536

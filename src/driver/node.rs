@@ -36,7 +36,7 @@ use crate::node::gate::Gate;
 use crate::node::identity::NodeRecord;
 use crate::node::output::ToClient;
 use crate::node::round::{round, Environment as _};
-use crate::node::{Moment, Node, NodeSettings, Packet, Replica, Routes, APPLY_BYTES};
+use crate::node::{Moment, Node, Packet, Replica, Routes, APPLY_BYTES};
 use crate::port::results::CommandOutcome;
 use crate::port::thread::WakeLoop;
 use crate::storage::disk::LOG_BYTES;
@@ -208,15 +208,16 @@ impl Driver {
             faults.crashes(options.id);
         }
         let NodeRecord { boot, identity, .. } = members.borrow().record.clone();
-        // In a new process, the application cannot still be working under a lock that the node has held before.
-        let is_new_process = OPENED.lock().insert(identity);
+        let mut settings = options.for_node();
+        // If this process has run the node before, the application may still be working under that start's locks.
+        settings.frees_earlier_locks &= OPENED.lock().insert(identity);
         let captures =
             Captures::new(options.id, snapshots.clone(), Box::new(WakeLoop(wake.clone())), options.dispatch.clone());
         let begun = Instant::now();
         let mut driver = Self {
             id: options.id,
             node: Node::new(
-                NodeSettings { is_new_process, ..options.for_node() },
+                settings,
                 Replica::new(engine, port.results.clone(), APPLY_BYTES),
                 groups,
                 members,

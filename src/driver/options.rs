@@ -78,7 +78,7 @@ impl NodeOptions {
             tuning: self.tuning.clone(),
             session_ttl_min: SESSION_TTL_MIN,
             load_warm_up: LOAD_WARM_UP,
-            is_new_process: true,
+            frees_earlier_locks: self.tuning.release_locks_on_exit,
         }
     }
 }

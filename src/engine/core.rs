@@ -81,7 +81,7 @@ struct Peers {
     pub forwarded: Vec<Command>,
     /// Members that have left all other groups.
     pub departed: BTreeSet<NodeId>,
-    /// Starts of peers whose processes have exited (rule L3). Only the last report about each peer is kept.
+    /// The latest start of each peer whose process is known to have exited (rule L3).
     pub exited: Vec<Origin>,
 }
 

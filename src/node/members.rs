@@ -187,7 +187,7 @@ impl Node {
         if self.changes.own > 0 || self.closing.has_begun() {
             return;
         }
-        let has_old_claims = self.settings.is_new_process && self.replica.engine.has_claims_of_earlier_start();
+        let has_old_claims = self.settings.frees_earlier_locks && self.replica.engine.has_claims_of_earlier_start();
         if has_old_claims && self.replica.engine.leader().0.is_some() {
             return self.free_claims_of_earlier_start();
         }

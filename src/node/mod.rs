@@ -107,9 +107,8 @@ pub struct NodeSettings {
     pub session_ttl_min: Duration,
     /// [`LOAD_WARM_UP`], or less in the simulator, in which few processes live that long.
     pub load_warm_up: Duration,
-    /// Whether this process runs the node for the first time. The node then assumes that all work under the locks of
-    /// its earlier starts has ended, and frees these locks.
-    pub is_new_process: bool,
+    /// Whether the node assumes that all work under the locks of its earlier starts has ended, and frees these locks.
+    pub frees_earlier_locks: bool,
 }
 
 /// One node of a cluster, with its replicas of all groups.

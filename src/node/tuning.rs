@@ -61,7 +61,8 @@ pub struct Tuning {
     /// After a member has been unreachable for this long, its replicas move to other members. This concerns only groups
     /// that are not on all members.
     pub absence_timeout: Duration,
-    /// Whether nodes on this machine may release the locks of this process when it has exited (rule L3).
+    /// Whether other nodes on this machine (rule L3), and this node's next start, release the locks of this process
+    /// when it has exited.
     pub release_locks_on_exit: bool,
 }
 

@@ -163,8 +163,12 @@ impl Engine {
     /// Records that the process which ran `start` of a peer has exited. If this node leads, now or later, it ends the
     /// claims of that start (rule L3).
     pub fn handle_exited(&mut self, start: Origin) {
-        self.peers.exited.retain(|other| other.id != start.id);
-        self.peers.exited.push(start);
+        match self.peers.exited.iter_mut().find(|known| known.id == start.id) {
+            Some(known) if known.boot < start.boot => *known = start,
+            // Reports can overtake each other.
+            Some(_) => {}
+            None => self.peers.exited.push(start),
+        }
     }
 
     /// Ends the claims of peers whose processes have exited. For each, the leader appends a `Close` command whose

@@ -307,7 +307,10 @@ fn l3_the_next_leader_ends_the_claims_of_an_exited_leader_with_one_entry() {
     world.machine(3).engine.handle_claim_watch(31, 30, Until::Holds);
     let start = start_of(&mut world, 1);
     world.isolate(1);
-    world.machine(2).engine.handle_exited(start);
+    let earlier = Origin { boot: start.boot - 1, ..start };
+    for reported in [earlier, start, earlier] {
+        world.machine(2).engine.handle_exited(reported);
+    }
     world.settle();
     assert_eq!(world.answers(3), [], "a follower appends nothing");
     let before = world.machine(2).engine.applied();

@@ -64,7 +64,7 @@ impl Node {
             let Some(it) = replicas.get_mut(group).filter(|it| it.own == 0) else { continue };
             let engine = &mut it.replica.engine;
             let Some(leader) = engine.leader().0 else { continue };
-            if self.settings.is_new_process && engine.has_claims_of_earlier_start() {
+            if self.settings.frees_earlier_locks && engine.has_claims_of_earlier_start() {
                 let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());
                 it.own += 1;
                 engine.handle_proposal(OWN, command, deadline_ns);

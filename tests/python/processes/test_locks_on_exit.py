@@ -59,7 +59,7 @@ async def holder(name, where, data_dir=None, **config):
 
 @contextlib.asynccontextmanager
 async def nodes_of(members, ids, folder, **options):
-    """Start these nodes. Yields two places with locks: the first node, and its copy of a group."""
+    """Start these nodes. Yield two objects that have locks: the first node, and its copy of a group."""
     async with contextlib.AsyncExitStack() as stack:
         nodes = [aioraft.Node(id=id, members=members, data_dir=folder / str(id), **options) for id in ids]
         await asyncio.gather(*map(stack.enter_async_context, nodes))
@@ -108,6 +108,17 @@ async def test_a_node_that_has_opted_out_keeps_its_locks(tmp_path):
         async with holder("later", places[0].address) as later:
             later.kill()
             await take(places, "later")
+        assert await is_held(places, "a")
+
+
+async def test_a_restart_leaves_the_locks_of_a_node_that_has_opted_out(tmp_path):
+    alone = {3: "127.0.0.1:0"}
+    async with holder("a", alone, tmp_path / "3", release_locks_on_exit=False):
+        pass
+    config = aioraft.Config(release_locks_on_exit=False, heartbeat_interval=0.01)
+    async with nodes_of(alone, [3], tmp_path, config=config) as places:
+        assert await is_held(places, "a")
+        await asyncio.sleep(0.2)  # many ticks, at the first of which the node would free them
         assert await is_held(places, "a")
 
 
