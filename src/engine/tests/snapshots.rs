@@ -474,9 +474,11 @@ fn d2_a_durable_state_machine_is_handed_only_what_it_has_not() {
     assert_eq!(world.machine(2).engine.status().commit, index);
     catch_up(&mut world);
     assert_eq!(world.agreed().len(), 6, "nothing is applied again, nothing is missing");
+    let leaders = [1, 2, 3].map(|id| world.machine(id).engine.leader());
+    assert!(leaders.windows(2).all(|pair| pair[0] == pair[1]));
     // Sessions were rebuilt meanwhile.
-    let digests = [1, 2, 3].map(|id| world.machine(id).engine.leader());
-    assert!(digests.windows(2).all(|pair| pair[0] == pair[1]));
+    #[cfg(feature = "sim")]
+    assert_eq!(world.machine(2).engine.digest(), world.machine(1).engine.digest());
     propose(&mut world, 2, 7..8);
     assert_eq!(world.agreed().len(), 7);
 }

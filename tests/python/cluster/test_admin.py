@@ -111,7 +111,7 @@ async def test_events_tell_what_was_and_what_is_new_and_end_with_the_application
                     break
             assert [one["leader"] for one in event["leaderships"]][-1] == 1
             assert len(event["samples"]) <= 1
-        assert [event async for event in events][-1:] != [None]  # the stream ends instead of hanging
+        assert all([event["node"]["id"] == 1 async for event in events])  # the stream ends instead of hanging
         response.close()
 
 
@@ -218,7 +218,7 @@ async def test_a_token_from_a_file_counts_without_the_end_of_its_line(server: st
             ClientSession(timeout=DEADLINE) as session,
             session.post(url + "leader", headers={"Authorization": f"Bearer {TOKEN}"}) as response,
         ):
-            assert response.status != 401
+            assert response.status not in (401, 403, 500)
 
 
 @pytest.mark.asyncio

@@ -135,7 +135,7 @@ async def interrupt_everything(
     assert type(error) is raised, f"aclose: {error!r}"
     await node.aclose()
     assert type(await waiting) is aioraft.NodeClosedError
-    assert not isinstance(raised, aioraft.RaftError)
+    assert not issubclass(raised, aioraft.RaftError)
     task = asyncio.current_task()
     assert task is not None
     assert task.cancelling() == 0
