@@ -108,7 +108,7 @@ def side_by_side(cells: Sequence[dict[str, Any]], pauses_s: dict[str, list[list[
         # "etcd, 8 connections" is etcd. Of several such settings, the fastest counts.
         measured = (cell["who"].partition(",")[0], cell["load"]["in_flight"])
         rates[measured] = max(rates.get(measured, 0), cell["found"].get("rate", 0))
-    # The plain file is measured only with one writer.
+    # This leaves out the plain file, which is measured only with one writer.
     names = [
         who for who in dict.fromkeys(who for who, _ in rates) if all((who, number) in rates for number in in_flight)
     ]

@@ -87,7 +87,7 @@ def from_command(text: str) -> Contender:
 
 
 def aioraft(*, on_follower: bool = False, keys: int = 0) -> Contender:
-    """Three nodes, one of which makes the calls. With `keys` they have objects, and so many keys in their `Dict`."""
+    """Three nodes, one of which makes the calls. With `keys` they have objects, and a `Dict` of that size."""
 
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
@@ -100,7 +100,7 @@ def aioraft(*, on_follower: bool = False, keys: int = 0) -> Contender:
 
 
 def aioraft_clients(count: int, *, unix: bool, keys: int = 0) -> Contender:
-    """The same, with so many clients of the leader that make the calls, each in a process of its own."""
+    """As `aioraft`, but `count` clients of the leader make the calls, each in a process of its own."""
 
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
@@ -123,7 +123,7 @@ def _kinds(keys: int) -> Sequence[str]:
 
 
 async def _filled_nodes(stack: AsyncExitStack, folder: pathlib.Path, keys: int) -> tuple[Nodes, int]:
-    """Start three nodes, with so many keys in their `Dict`. Return also the leader's id."""
+    """Start three nodes, with `keys` keys in their `Dict`. Return the nodes and the leader's id."""
     nodes = await aioraft_nodes(stack, folder, f"--keys={keys}")
     leader = await agreed_leader(nodes.children.values())
     if keys:

@@ -24,7 +24,7 @@ from report import table
 
 CREATED_AT_ONCE = 100
 LOADS = [(1, 64), (16, 1024), (256, 16_384), (1, 256), (256, 256)]
-"""So many groups are used together, with so many proposals in flight."""
+"""Each load is (groups in use, proposals in flight over all of them)."""
 VALUE = bytes(64)
 
 
@@ -44,14 +44,14 @@ def resident_kib() -> float:
 
 
 async def idle_percent(seconds: float) -> float:
-    """Return the share of a core that this process takes while nothing is asked of it."""
+    """Return the share of a core that this process uses while it is idle, in per cent."""
     begun, cpu = time.perf_counter(), time.process_time()
     await asyncio.sleep(seconds)
     return 100 * (time.process_time() - cpu) / (time.perf_counter() - begun)
 
 
 async def create(groups: list[aioraft.Groups[Kept]], count: int) -> float:
-    """Create so many groups, until all nodes have them and each has taken a proposal. Return the seconds."""
+    """Create `count` groups, and wait until all nodes have them and each has applied a proposal. Return the seconds."""
     begun = time.perf_counter()
     for first in range(0, count, CREATED_AT_ONCE):
         names = range(first, min(first + CREATED_AT_ONCE, count))
@@ -63,7 +63,7 @@ async def create(groups: list[aioraft.Groups[Kept]], count: int) -> float:
 
 
 async def rate(groups: list[aioraft.Groups[Kept]], count: int, in_flight: int, seconds: float) -> float:
-    """Return the proposals a second to so many groups together. Each is called on the node that leads it."""
+    """Return the proposals a second to `count` groups together. Each is called on the node that leads it."""
     leaders: dict[str, aioraft.Group[Kept]] = {}
     for name in map(str, range(count)):
         of_leader = next((node[name] for node in groups if node[name].status().role == "leader"), groups[0][name])
@@ -102,7 +102,7 @@ def has_moved(groups: aioraft.Groups[Kept], name: str) -> bool:
 
 
 async def repair(folder: str, count: int) -> float:
-    """Return the seconds until so many groups have their three copies again after the loss of one of four nodes."""
+    """Return the seconds until `count` groups have their three copies again after the loss of one of four nodes."""
     config = aioraft.Config(absence_timeout=1)
     async with Cluster(4, Kept, config=config, data_dir=folder) as cluster:
         await cluster.leader()

@@ -1,4 +1,5 @@
-//! Measures the time of the hot paths: engine, log, frames between nodes, and the queues to the application (`make bench`).
+//! Measures the time of the hot paths: engine, log, frames between nodes, and the queues to the application
+//! (`make bench`).
 
 #![allow(clippy::expect_used, clippy::panic)] // an error ends the measurement
 

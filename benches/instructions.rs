@@ -1,8 +1,8 @@
 //! Counts the instructions of the hot paths, and compares them with `instructions.txt` (`make instructions`).
 //!
-//! On a busy machine, times vary and counts hardly do. Each path runs in its own process, first at full speed to warm up, and then
-//! single-stepped (ptrace) for one batch. This needs neither the processor's counters, which many virtual machines hide, nor a tool
-//! such as valgrind.
+//! On a busy machine, times vary and counts hardly do. Each path runs in its own process, first at full speed to warm
+//! up, and then single-stepped (ptrace) for one batch. This needs neither the processor's counters, which many virtual
+//! machines hide, nor a tool such as valgrind.
 //!
 //! Only the process' first thread is counted. `--write` replaces the committed counts.
 
@@ -26,8 +26,8 @@ use hot::queues::Queues;
 const ENTRIES: u64 = 32;
 /// Batches before the counted one.
 const WARM_UP: usize = 50;
-/// A count that is higher than the committed one by more than this is an error. Up to 5 % depend on what the compiler inlines, which
-/// changes with unrelated code.
+/// A count that is higher than the committed one by more than this is an error. Counts vary by up to 5 % with the
+/// compiler's inlining, which unrelated code can change.
 const TOLERANCE_PERCENT: f64 = 10.0;
 
 /// The argument of a traced child.
@@ -35,7 +35,8 @@ const COUNTED: &str = "--counted";
 const BEGIN: i32 = libc::SIGUSR1;
 const END: i32 = libc::SIGUSR2;
 
-/// Makes the C library copy memory in the same way on all processors. With `rep movsb`, each byte would count as an instruction.
+/// Makes the C library copy memory in the same way on all processors. With `rep movsb`, each byte would count as an
+/// instruction.
 const SAME_EVERYWHERE: &str = "glibc.cpu.hwcaps=-AVX2,-AVX512F,-AVX512VL,-AVX512BW,-ERMS,-FSRM";
 
 const COMMITTED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.txt");
@@ -92,7 +93,7 @@ fn count<T>(mut run: impl FnMut() -> T) {
     let is_counted = std::env::args().any(|argument| argument == COUNTED);
     let signal = |number| {
         if is_counted {
-            // SAFETY: it takes a number, and the tracer does not deliver the signal.
+            // SAFETY: `raise` takes no pointer, and the tracer does not deliver the signal.
             unsafe { libc::raise(number) };
         }
     };
@@ -148,7 +149,7 @@ fn resume(pid: i32, how: libc::c_uint, signal: i32) -> io::Result<()> {
 /// Waits until the child has stopped, and returns its signal; `None` if the child has ended.
 fn wait(pid: i32) -> io::Result<Option<i32>> {
     let mut status = 0;
-    // SAFETY: it writes only to `status`.
+    // SAFETY: `waitpid` writes only to `status`.
     match unsafe { libc::waitpid(pid, &mut status, 0) } {
         -1 => Err(io::Error::last_os_error()),
         _ => Ok(libc::WIFSTOPPED(status).then(|| libc::WSTOPSIG(status))),

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
-# There are different values, so that a log gains nothing from compression.
+# The calls use many different values, so that a log gains nothing from compression.
 VALUES_MAX, VALUES_BYTES_MAX = 1024, 32 << 20
 LAG_PERIOD_S = 0.002
 
@@ -98,7 +98,7 @@ def percentile_ms(seconds: Iterable[float], part: float) -> float:
 
 
 def to_keys(put: Callable[[str, bytes], Awaitable[object]], keys: int) -> Call:
-    """Return a call that puts its value under one of so many keys, which take turns in a random order."""
+    """Return a call that puts its value under the next of `keys` keys, which are used in a random order."""
     shuffled = itertools.cycle(random.sample([f"key-{key}" for key in range(keys)], keys))
     return lambda value: put(next(shuffled), value)
 

@@ -2,8 +2,8 @@
 //!
 //!     raw_pump SECONDS BYTES BATCH JOINED TIMED
 //!
-//! Prints the entries per second, or, if TIMED is 1, the microseconds that each method takes per entry. If JOINED is 1, all entries of a
-//! batch are in one message, else each has its own.
+//! Prints the entries per second, or, if TIMED is 1, the microseconds that each method takes per entry. If JOINED is 1,
+//! all entries of a batch are in one message, else each has its own.
 
 #![allow(clippy::expect_used, clippy::panic)] // an error ends the measurement
 

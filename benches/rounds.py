@@ -1,4 +1,4 @@
-"""Measures contenders in turns. Each round starts all of them anew, beginning with another one."""
+"""Measures contenders in turns. Each round starts all of them anew, and rotates their order by one."""
 
 from __future__ import annotations
 
@@ -67,6 +67,6 @@ async def measure(cluster: Cluster, load: Load) -> dict[str, Any]:
     of_callers: list[dict[str, Any]] = [await caller.expect("found", load.seconds + 60) for caller in cluster.callers]
     if failed := [found for found in of_callers if "failed" in found]:
         return failed[0]
-    # Rates add up. Of times, the slowest caller's count.
+    # Rates and calls are summed over the callers. For each latency, the highest value is used.
     found = {key: (sum if key in ("rate", "calls") else max)(it[key] for it in of_callers) for key in of_callers[0]}
     return {"cpu_us": usage.cpu_s() / found["calls"] * 1e6, "peak_mib": usage.peak_bytes() / 2**20} | found

@@ -106,7 +106,7 @@ impl Wake for Waker {
     }
 }
 
-/// The pending proposals, which the bridge keeps for Python.
+/// The pending proposals. In a node with Python, the bridge keeps them.
 struct Application {
     port: Port,
     /// By token, which is the number of the client.

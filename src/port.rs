@@ -126,7 +126,7 @@ pub struct Completions {
     /// The sum of `unapplied_bytes` over all groups but the first one. All queues of a node share this counter.
     unapplied_bytes_of_groups: Arc<AtomicUsize>,
     is_of_first_group: bool,
-    /// The driver holds entries back until the application has applied all that it was handed.
+    /// Whether the driver holds entries back until the application has applied all earlier ones.
     has_withheld: AtomicBool,
     application: Box<dyn Wake>,
 }
@@ -236,11 +236,12 @@ impl Completions {
     }
 
     /// Called by the driver: sets whether it holds entries back. If so, the application must wake the driver once it
-    /// has applied all that it was handed. Returns true if the application may already have finished without seeing the
+    /// has applied all earlier ones. Returns true if the application may already have finished without seeing the
     /// flag.
     #[must_use]
     pub fn set_withheld(&self, has_withheld: bool) -> bool {
-        // Each side writes its value and then reads the other one, so at least one side sees both.
+        // The driver writes the flag and then reads the byte count. The application writes the count and then reads the
+        // flag. So at least one of them sees the other's write.
         self.has_withheld.store(has_withheld, Ordering::SeqCst);
         has_withheld && self.unapplied_bytes() == 0
     }
@@ -273,8 +274,8 @@ impl Cursor {
         Self { applied: AtomicU64::new(index), awaited: AtomicU64::new(u64::MAX) }
     }
 
-    /// Moves the cursor forwards. A lower index is ignored: a client gets one if it changes to a node that lags behind.
-    /// Called only by the application's thread.
+    /// Moves the cursor forwards. A lower index is ignored: a client can receive one after it has switched to a node
+    /// that lags behind. Called only by the application's thread.
     pub fn set_applied(&self, index: u64) {
         if index > self.applied.load(Ordering::Relaxed) {
             self.applied.store(index, Ordering::SeqCst);
@@ -286,7 +287,8 @@ impl Cursor {
     /// value.
     #[must_use]
     pub fn set_awaited(&self, index: u64) -> bool {
-        // Each side writes its value and then reads the other one, so at least one side sees both.
+        // The driver writes `awaited` and then reads `applied`. The application writes `applied` and then reads
+        // `awaited`. So at least one of them sees the other's write.
         let before = self.awaited.swap(index, Ordering::SeqCst);
         index < before && self.is_awaited()
     }
@@ -315,7 +317,7 @@ pub struct Port {
     pub results: Arc<Results>,
     /// The node's status, which the driver refreshes.
     pub status: Arc<Mutex<Status>>,
-    /// The groups whose applications have something for the driver. Only the first group's port uses it.
+    /// The groups for which the driver was woken. Only the first group's port uses this set.
     pub woken: Arc<Mutex<BTreeSet<GroupId>>>,
 }
 

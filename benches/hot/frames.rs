@@ -18,7 +18,7 @@ pub struct Frames {
 }
 
 impl Frames {
-    /// A message with so many entries.
+    /// A message with this many entries.
     pub fn new(entries: u64) -> Self {
         let data = Command::new(&VALUE).into_bytes();
         let entry = |index| Entry { index, term: 7, data: data.clone(), ..Default::default() };

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::VALUE;
 
-/// The log is compacted after so many appends, so that it does not fill the disk.
+/// The log is compacted after this many appends, so that it does not fill the disk.
 const COMPACTION_INTERVAL: u64 = 4096;
 
 /// A node's log.

@@ -103,9 +103,9 @@ class Coordinates(abc.ABC):
         (also a TimeoutError) if the lock was not free by then. A call that has ended leaves the lock's queue.
 
         If the lock is lost before the body has ended, `async with` raises `LockLostError`. Without this error, no other
-        node held the lock while the body ran. An exception of the body takes precedence. A cancellation from elsewhere
-        is never mistaken for a loss. A loss cancels the task that entered the lock, so do not enter the lock through
-        `asyncio.gather` or `wait_for`. See `Coordinates` for the rest.
+        node held the lock while the body ran, unless the machine's clock had stopped. An exception of the body takes
+        precedence. A cancellation from elsewhere is never mistaken for a loss. A loss cancels the task that entered the
+        lock, so do not enter the lock through `asyncio.gather` or `wait_for`. See `Coordinates` for the rest.
 
         When the body begins, this node has applied everything that is before the grant in the log.
 
@@ -195,15 +195,15 @@ class Coordinates(abc.ABC):
     ) -> Timer:
         """Tick at the times of a crontab, on one node of the cluster: `node.cron("*/5 * * * *", name="report")`.
 
-        The ticks follow wall-clock time in the time zone `tz`. That time is the median of the connected nodes' clocks,
-        or the later one of two; `Status.clock_ahead_ns` says how far this node's clock is off. For daylight saving
-        time, the rules of Debian's cron apply. No tick comes twice, even if the next node's clock is behind. The first
-        tick is the next matching time after a node first waits for the timer. `expression` may have a sixth field, in
-        front, for seconds.
+        The ticks follow wall-clock time in the time zone `tz`. That time is the median of the connected nodes' clocks;
+        with two nodes, it is the later clock. `Status.clock_ahead_ns` says how far this node's clock is off. For
+        daylight saving time, the rules of Debian's cron apply. No tick comes twice, even if the next node's clock is
+        behind. The first tick is the next matching time after a node first waits for the timer. `expression` may have a
+        sixth field, in front, for seconds.
 
-        If the date was ahead and is corrected, the next tick follows the correct date. After a correction of up to a
-        minute, the timer waits until the old date is reached again. Ticks that ran too early run again only if their
-        node ended before the correction. A client uses its own date.
+        If the wall clock was ahead and is set back, the next tick follows the corrected time. After a correction of up
+        to a minute, the timer instead waits until the clock has passed the last tick again. Ticks that ran too early
+        run again only if their node ended before the correction. A client uses its own wall clock.
 
         Needs the extra `cron`: `ConfigError` without it. All else is as with `every`.
         """
@@ -409,7 +409,7 @@ class Calls(Coordinates, Generic[R]):
             seconds = self._propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
             if core.full:
                 seconds = await wait_for_room(core, seconds)
-            result: R  # not by `cast`, which would cost each proposal a call
+            result: R  # an annotation, because `cast` would add a function call to each proposal
             if key is None:
                 result = await core.propose_in_task(data, seconds)
             else:

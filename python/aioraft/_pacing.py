@@ -96,7 +96,7 @@ class Body:
             self._task.get_loop().call_soon(self._cancel_again, awaited, reason)
 
     def _cancel_again(self, awaited: asyncio.Future[Any], reason: str) -> None:
-        """Called when the task has run: cancel it again if `wait_for` has returned a result that came meanwhile."""
+        """Called after the task has run: cancel it again if `wait_for` has lost the cancellation."""
         if awaited.done() and not awaited.cancelled() and not self._has_ended:
             self._is_cancelled = False
             self._task.uncancel()
@@ -138,7 +138,7 @@ A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
 # The pause before an error. With it, a loop that retries for ever uses only a few percent of a processor.
 _PAUSE_S: Final = 0.001
 
-# A task whose calls fail more often than this within one turn of the event loop is taken to retry for ever.
+# A task whose calls fail more often than this within one turn of the event loop is assumed to retry for ever.
 _REFUSALS_PER_TURN: Final = 10
 # Calls that are not coroutines cannot pause. After this many failures within one turn, such a call returns an iterator
 # or a coroutine that pauses and then raises.
@@ -228,7 +228,8 @@ def _refusals_in_turn() -> int:
     except RuntimeError:
         return 0
     if task is None:
-        # Inside `apply`: what it raises must not depend on how many entries share a turn, which differs between nodes.
+        # `apply` runs outside of any task. Its exceptions must not depend on how many entries share a turn, because
+        # that differs between nodes.
         return 0
     last = _refusals.get(loop)
     if last is None:

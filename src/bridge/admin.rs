@@ -93,8 +93,8 @@ impl AdminClient {
         }
     }
 
-    /// Make the node take a snapshot. Return the snapshot's index once it is durable. `group` is the kind and the name of
-    /// a group, as for all methods with this argument; None means the cluster's own log.
+    /// Make the node take a snapshot. Return the snapshot's index once it is durable. In all methods, `group` is a
+    /// group's kind and name; None means the cluster's own log.
     #[pyo3(signature = (timeout: "float", group: "tuple[str, str] | None" = None))]
     fn snapshot(&self, py: Python<'_>, timeout: f64, group: Option<GroupName>) -> PyResult<u64> {
         match self.call(py, in_group(group, GroupAsk::Snapshot(())), timeout)? {
@@ -172,8 +172,9 @@ impl AdminClient {
     }
 
     /// Return all groups of this kind whose names contain `name`; empty strings match all. Each group is (id, kind,
-    /// name, ids of the members, this node's copy or None). The copy is (id of the leader or None, bytes of its log, bytes
-    /// of its snapshot, commands applied per second lately, whether its state has failed on this node).
+    /// name, ids of the members, this node's copy or None). The copy is (id of the leader or None, bytes of its log,
+    /// bytes of its snapshot, recent rate of applied commands per second, whether its state machine has failed on this
+    /// node).
     #[pyo3(signature = (kind: "str", name: "str", timeout: "float"))]
     fn groups(&self, py: Python<'_>, kind: String, name: String, timeout: f64) -> PyResult<Vec<GroupRow>> {
         let call = self.to_call(AdminAsk::Groups(ListGroups::default()), timeout)?;

@@ -12,7 +12,7 @@ use crate::port::capture;
 use crate::python::hints::Chunk;
 use crate::storage::snapshot::Form;
 
-/// Chunks up to this size are copied. Larger ones remain Python objects, which must be rare: a thread that releases
+/// Chunks up to this size are copied. Larger ones remain Python objects. That must be rare: a thread that releases
 /// such an object without the GIL briefly takes a lock of PyO3, and after a fork at that moment the lock would stay
 /// locked in the child for ever.
 const COPIED_BYTES_MAX: usize = 1 << 20;

@@ -58,7 +58,7 @@ impl Chunks {
 
 #[pymethods]
 impl Chunks {
-    /// Itself.
+    /// Return this iterator.
     fn __iter__(slf: PyRef<'_, Self>) -> PyRef<'_, Self> {
         slf
     }

@@ -83,7 +83,7 @@ pub struct Core {
     pub(super) state: Mutex<State>,
 }
 
-/// What a `Core` stands for: a node or a client, in the first group or in another one.
+/// Identifies a `Core`: a node or a client, in the first group or in another one.
 pub(super) struct CoreIdentity {
     pub node_id: u64,
     takes_snapshots: bool,
@@ -300,8 +300,8 @@ impl Core {
         Self::send_proposal(slf, &data, timeout, kind, key, Futures::create_for_task).map(Into::into)
     }
 
-    /// Propose a copy of `data` for a thread that waits: `call.end(result, exception)` is called on the loop's thread, as
-    /// the future of `propose` would be resolved. Any thread of the process may call this.
+    /// Propose a copy of `data` for a thread that waits. Instead of resolving a future, the node calls
+    /// `call.end(result, exception)` on the loop's thread. Any thread of the process may call this.
     ///
     /// Returns False while the node is `full`, and proposes nothing then.
     #[pyo3(signature = (call: "object", data, timeout: "float | None"))]
@@ -480,7 +480,7 @@ impl Core {
     }
 
     /// Make the leader append an entry when replicated time reaches `at` (nanoseconds), even if nothing is proposed.
-    /// None cancels this. All nodes must set the same alarm, so `apply` determines the time, and may call this.
+    /// None cancels this. All nodes must set the same alarm, so compute the time in `apply`, which may call this.
     #[pyo3(signature = (at: "int | None"))]
     fn set_alarm(&self, py: Python<'_>, at: Option<u64>) -> PyResult<()> {
         self.check_loop(py)?;
@@ -706,7 +706,7 @@ impl Core {
         let Some(_call) = PythonCall::of_application() else { return Ok(()) };
         slf.get().check_owner()?;
         let (own, others) = (drain::run(slf), groups::drain(slf));
-        // Also after an error, because the event loop may have called this for the last time.
+        // Reap even after an error, because this may be the event loop's last call of `_drain`.
         own.and(others).and(Self::reap_if_stopped(slf))
     }
 
@@ -734,7 +734,7 @@ impl Core {
         self.machine.traverse(visit)?;
         self.groups.traverse(visit)?;
         self.host.as_ref().map_or(Ok(()), |(host, _)| visit.call(host))?;
-        // If the state is locked, the collector sees too few references, and so collects too little.
+        // Skipping a locked `state` is safe: the garbage collector sees fewer references, and so only collects less.
         self.state.try_lock().map_or(Ok(()), |state| state.traverse(visit))
     }
 }

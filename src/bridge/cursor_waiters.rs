@@ -56,8 +56,8 @@ impl<T> CursorWaiters<T> {
         self.waiting.values().map(|waiting| &waiting.waiter)
     }
 
-    /// All waiters with their keys, if their number is a power of two from 64 on; otherwise none. The caller removes
-    /// the cancelled ones, which would accumulate without new entries.
+    /// The waiters, with their keys, that the caller must check for cancellation. Cancelled waiters would accumulate
+    /// while no entries are applied. To keep the checks rare, this is empty unless there are 64, 128, 256, ... waiters.
     pub fn to_check<U>(&self, of: impl Fn(&T) -> U) -> Vec<((u64, u64), U)> {
         let many = self.waiting.len();
         let is_due = many >= 64 && many.is_power_of_two();

@@ -162,7 +162,8 @@ impl Drain<'_> {
         }
         let mut rearmed = Ok(());
         if !has_more {
-            // In this order nothing is missed: whatever arrives after the acknowledgements sets the waker again.
+            // This order loses no wake-up: a completion or log record that arrives after the acknowledgements sets the
+            // waker again.
             waker.clear();
             self.port.completions.acknowledge_wake();
             self.core.logs.queue.acknowledge();
@@ -321,8 +322,8 @@ impl Drain<'_> {
             if let (Err(error), None) = (&outcome, token) {
                 self.core.log_apply_error(py, index, error);
             }
-            // Encoding fails only if memory is exhausted, or a signal handler raises. If it fails twice, the client gets
-            // an empty answer, which means that its result is lost.
+            // Encoding fails only if memory is exhausted, or a signal handler raises. If it fails twice, the client
+            // gets an empty answer, which means that its result is lost.
             let encoded = self.core.machine.encode(py, &outcome).or_else(|error| {
                 self.pass_on(py, error);
                 self.core.machine.encode(py, &outcome)
@@ -601,7 +602,7 @@ impl Core {
         self.futures.resolve_all(py, waiting.into_iter().map(|waiter| waiter.future));
     }
 
-    /// Resolves calls that wait to write to a snapshot whose queue has room.
+    /// Resolves the calls of `Core.wait_capture_room` whose snapshot has room again.
     pub(super) fn resume_captures(&self, py: Python<'_>) {
         let mut state = self.state.lock();
         if state.capture_room_waiters.is_empty() {

@@ -89,7 +89,7 @@ struct Unparker(Arc<Parker>);
 
 impl Wake for Unparker {
     fn wake(&self) {
-        // A thread that has not set this yet has not checked its inbox either.
+        // If `thread` is not set, the echo's thread has not checked its inbox yet, and needs no wake-up.
         if let Some(thread) = self.0.thread.get() {
             thread.unpark();
         }

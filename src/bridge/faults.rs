@@ -46,13 +46,13 @@ impl Faults {
         self.0.heal();
     }
 
-    /// End this node within a moment, as if its process were killed. Its calls fail with `FatalError`.
+    /// End `node` within a moment, as if its process were killed. Its calls fail with `FatalError`.
     #[pyo3(signature = (node: "int"))]
     fn crash(&self, node: u64) {
         self.0.crash(node);
     }
 
-    /// Stop this node's application from applying and answering, or let it continue.
+    /// Stop the application of `node` from applying entries and answering calls, or let it continue.
     #[pyo3(signature = (node: "int", hangs: "bool"))]
     fn hang(&self, node: u64, hangs: bool) {
         self.0.hang(node, hangs);

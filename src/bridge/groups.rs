@@ -68,7 +68,7 @@ impl GroupCores {
     /// For the garbage collector.
     pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
         self.follower.get().map_or(Ok(()), |follower| visit.call(follower))?;
-        // If this is locked, the collector sees too few references, and so collects too little.
+        // Skipping a locked `cores` is safe: the garbage collector sees fewer references, and so only collects less.
         self.cores.try_lock().map_or(Ok(()), |cores| cores.values().try_for_each(|core| visit.call(core)))
     }
 
@@ -169,9 +169,9 @@ impl Groups {
         Ok(())
     }
 
-    /// Create the group of this kind and name. The future resolves with its id, also if it exists, or with 0 if there
-    /// are too many groups. `replicas` members get a copy; 0 means all. Raises ValueError if `kind` or `name` is empty
-    /// or longer than 255 bytes.
+    /// Create the group of this kind and name. The future resolves with its id, even if it already exists, or with 0 if
+    /// there are too many groups. `replicas` members get a copy; 0 means all. Raises ValueError if `kind` or `name` is
+    /// empty or longer than 255 bytes.
     #[pyo3(signature = (kind: "str", name: "str", replicas: "int" = 0))]
     fn create<'py>(&self, py: Python<'py>, kind: String, name: String, replicas: u64) -> PyResult<FutureOf<'py, u64>> {
         check_texts(&kind, &name).map_err(PyValueError::new_err)?;

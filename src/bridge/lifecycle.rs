@@ -218,7 +218,7 @@ impl Core {
         drop(state);
         drop(unused);
         let cause = self.cause(py);
-        // Wakes the writers of snapshots, which find them abandoned.
+        // Fail each snapshot that waits for room, then wake the task that writes it.
         for (capture, future) in captures {
             capture.get().abandon();
             self.futures.resolve(py, future.bind(py), py.None());

@@ -40,7 +40,7 @@ pub struct LogQueue {
     node_id: u64,
 }
 
-// A panic neither poisons its locks nor leaves a record half written; slog requires this promise.
+// slog requires these traits. They hold: a panic neither poisons the queue's locks nor leaves a record half written.
 impl std::panic::UnwindSafe for LogQueue {}
 impl std::panic::RefUnwindSafe for LogQueue {}
 

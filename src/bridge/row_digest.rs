@@ -4,7 +4,8 @@ use crc32fast::Hasher;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 
-/// The two numbers of `Table._digest`. Each change of a row updates them. Private.
+/// The digest of a `Table`'s rows: two numbers, which `Table._digest` explains. Each change of a row updates them.
+/// Private.
 #[pyclass(module = "aioraft._core")]
 #[derive(Clone, Default)]
 pub struct RowDigest {

@@ -15,12 +15,12 @@ use super::lifecycle::Lifecycle;
 use super::outbox::Outbox;
 use crate::port::{Applied, ClaimAnswer, Completion, Token};
 
-/// What the caller can know about its proposal if the node ends before the result.
+/// The known outcome of a proposal that is still pending when the node ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Commitment {
     /// It is unknown whether the proposal is or will be applied.
     Unknown,
-    /// The proposal was still waiting for room, and is not committed.
+    /// The call was still waiting in `Core.wait_room`, so nothing is committed.
     NotCommitted,
     /// Any other call, such as a read.
     NoProposal,
@@ -85,7 +85,7 @@ pub struct State {
     pub cursor_waiters: CursorWaiters<CursorWaiter>,
     /// The last known leadership.
     pub leadership: ObservedLeadership,
-    /// Calls that wait for a change of the leadership, by the version that they know.
+    /// Calls that wait for a change of the leadership, by the version of `Core.leadership` that they have seen.
     pub leadership_waiters: CursorWaiters<CursorWaiter>,
     /// Calls that wait for room in a snapshot.
     pub capture_room_waiters: Vec<(Py<Capture>, Future)>,
@@ -103,7 +103,7 @@ impl State {
         Some(waiter)
     }
 
-    /// Removes the futures of all pending calls except `close`, and returns what each caller can know.
+    /// Removes and returns the futures of all pending calls except `close`, each with its known outcome.
     pub fn take_futures(&mut self) -> Vec<(Future, Commitment)> {
         let mut futures: Vec<(Future, Commitment)> = Vec::new();
         for waiter in self.calls.waiters.take_all() {

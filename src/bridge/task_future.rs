@@ -1,4 +1,4 @@
-//! `TaskFuture`: a future that only one task awaits. `Wakeups`: resumes many of these tasks in one callback of the loop.
+//! `TaskFuture`: a future that only one task awaits. `Wakeups`: resumes many such tasks in one callback of the loop.
 //!
 //! Creating an `asyncio.Future`, scheduling its callback and running that callback take eight calls of the loop's
 //! Python functions. Under load, these calls limit the rate of proposals. A task can await any object with the

@@ -123,7 +123,7 @@ impl Client {
         Ok(())
     }
 
-    /// Handles that a host has opened the session. All pending calls must be sent to it.
+    /// Called when a host has opened the session. All pending calls must be sent to that host.
     fn opened(&mut self, host: &Host, applied: u64) {
         self.proposals.start_over();
         self.calls.start_over();
@@ -139,7 +139,7 @@ impl Client {
         }
     }
 
-    /// Handles that the session has expired. Commands that were sent may be applied or not, and the client's locks are
+    /// Called when the session has expired. Commands that were sent may be applied or not, and the client's locks are
     /// released.
     fn expired(&mut self) {
         self.session.id = 0;

@@ -125,7 +125,7 @@ impl Hosts {
             let is_leader = |avoided: &(NodeId, Instant)| leader.as_ref().is_some_and(|(id, _)| *id == avoided.0);
             let avoided_until = self.avoided.filter(is_leader).map(|(_, until)| until);
             self.leader_pause.reset();
-            // A client must not change its host without pause if nodes name each other as the leader.
+            // Two nodes may each name the other as the leader. The pause limits how often the client switches.
             let soon = self.leader_due.clamp(now, now + LEADER_PAUSE_MIN);
             self.leader_due = avoided_until.map_or(soon, |until| until.max(soon));
             self.leader = leader;

@@ -83,7 +83,7 @@ pub struct Host {
     pub payload_bytes_max: u64,
     /// The last floor that was sent to the host. All proposals with numbers below the floor have an outcome.
     pub floor: u64,
-    /// When the oldest unanswered heartbeat was sent. Whatever arrives counts as an answer.
+    /// When the oldest unanswered heartbeat was sent. Any data from the host counts as an answer.
     pub unanswered_since: Option<Instant>,
     /// When to send the next heartbeat.
     pub heartbeat: Instant,

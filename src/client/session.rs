@@ -75,7 +75,7 @@ pub(super) struct OwnSession {
     pub is_kept: bool,
 }
 
-/// What a client remembers of its failed attempts to reach a node.
+/// The state of a client's failed attempts to reach a node.
 #[derive(Default)]
 pub(super) struct DialFailures {
     /// A node has redirected this client, so the next failure needs no warning.
@@ -296,7 +296,7 @@ impl Client {
             host => self.hosts.next(host.map(|host| &host.address)),
         };
         let Some(address) = address else {
-            // The host is to be left, and the client was given no other address.
+            // The client needs another host, but knows no other address.
             self.learn_members(host.map(|host| host.id));
             self.hosts.failed(now);
             return;
@@ -369,7 +369,7 @@ impl Client {
             self.failures.last_error = Some(format!("{address}: {reason}"));
             self.show_obstacle();
         }
-        // A redirect is normal, unless it ends a round in which all addresses have failed.
+        // A redirect needs no warning, unless all addresses have now failed in turn.
         if std::mem::take(&mut self.failures.is_redirected) && !is_round_over {
             tracing::debug!(%address, "the node at {address} redirects this client: {reason}");
         } else if self.failures.log_limiter.may_log((address.to_string(), reason), now) {
@@ -428,7 +428,8 @@ impl Client {
         let request_bytes_max = request_bytes_max(link.host.payload_bytes_max);
         if link.host.is_open {
             let floor = self.proposals.floor();
-            // The floor is sent only together with other requests.
+            // All proposals below the floor have an outcome. To save a frame, the floor is sent only together with
+            // other requests.
             if floor > link.host.floor && (self.proposals.has_unsent() || link.duplex.unsent_bytes() > 0) {
                 link.host.floor = floor;
                 link.put(&ClientRequest::AnsweredBelow(floor));
@@ -525,7 +526,7 @@ impl Client {
 
     /// Whether the client is closing, and has all expected answers or no time left.
     fn is_drained(&self) -> bool {
-        // In this order: a client that is not closing need not look through its calls.
+        // `closing_ns` is checked first, so that a client that is not closing does not scan its calls.
         self.closing_ns
             .is_some_and(|until| now_ns() >= until || !(self.proposals.len() > 0 || self.calls.expect_answers()))
     }

@@ -461,7 +461,7 @@ fn a_command_that_no_node_takes_is_refused_here() {
 fn a_question_that_is_too_long_ends_alone_and_the_longest_one_is_answered() {
     run(async {
         let cluster = Rc::new(Cluster::default());
-        // The limit of a node's driver.
+        // The same limit for frames as in a node's driver.
         let host =
             NetworkOptions { client_frame_bytes_max: (1 << 20) + REQUESTS_SPARE_BYTES, ..NetworkOptions::default() };
         let host = Host::start(1, &cluster, host);
@@ -473,7 +473,7 @@ fn a_question_that_is_too_long_ends_alone_and_the_longest_one_is_answered() {
         let longest = request_bytes_max(1 << 20) - 64;
         app.propose([1], None);
         app.request(query(2, longest + 1));
-        // In the same round as smaller ones.
+        // Small queries, which the client sends together with the long ones.
         (10..100).for_each(|token| app.request(query(token, 1000)));
         app.request(query(3, longest));
         let Failure::TooLong { reason } = app.failure(2).await else { panic!("it was never sent") };
@@ -509,7 +509,7 @@ fn processes_of_the_same_machine_come_through_a_socket_file() {
     run(async {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("clients");
-        // Left by a process that has ended.
+        // A stale socket file, as a process leaves it when it is killed.
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         let cluster = Rc::new(Cluster::default());
         let host = Host::start(1, &cluster, NetworkOptions::default());

@@ -336,13 +336,13 @@ impl Job {
     fn run(&self, form: Form) {
         let written = catch_unwind(AssertUnwindSafe(|| self.write(form)));
         let result = written.unwrap_or_else(|_| Err("the thread that wrote it panicked; please report this".into()));
-        // If the application or the node has failed the capture, the reason is known there. Errors of the disk must be
-        // logged here, because no call may be waiting for the outcome.
+        // If the application or the node has failed the capture, it already knows the reason. Errors of the disk must
+        // be logged here, because there may be no call that waits for the outcome.
         let is_known = matches!(self.state.lock().stage, CaptureStage::Failed(_)) || self.shared.has_ended();
         if let (Err(reason), false) = (&result, is_known) {
             let (node, index) = (self.shared.node, self.head.index);
             tracing::error!(
-                target: "aioraft::driver", // the logger that operators know
+                target: "aioraft::driver", // the driver's logger, not `aioraft.port`
                 node,
                 index,
                 "the snapshot of index {index} failed, and the node continues: {reason}"

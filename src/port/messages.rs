@@ -1,4 +1,5 @@
-//! The messages between the application and the driver.
+//! The messages between the application and the driver. A *token* identifies a pending call. The application's *cursor*
+//! is the index up to which it has applied the log.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use crate::transport::admin::groups::{Filter, ListedGroup};
 /// makes for its clients.
 pub const URGENT_TOKEN: Token = 1 << 62;
 
-/// The longest name of a lock, and the longest note, in bytes. They are limited because every snapshot contains them.
+/// The longest name of a lock, and the longest note of its holder, in bytes. They are limited because every snapshot
+/// contains them.
 pub const CLAIM_TEXT_BYTES_MAX: usize = 1024;
 
 /// A command that is to be appended to the log.
@@ -82,7 +84,7 @@ pub enum Request {
         /// When it times out, in nanoseconds of [`now_ns`]; `None` for no timeout.
         deadline_ns: Option<u64>,
     },
-    /// Wait until a claim is granted or ends ([`CallEnd::Answered`]).
+    /// Wait until a claim (a request for a lock) is granted or ends ([`CallEnd::Answered`]).
     WatchClaim {
         /// The pending call.
         token: Token,
@@ -132,7 +134,8 @@ pub enum Request {
         /// When it times out, in nanoseconds of [`now_ns`]; `None` for no timeout.
         deadline_ns: Option<u64>,
     },
-    /// From now on, move this client's cursor with that of the host's application. Otherwise only results move it.
+    /// From now on, advance this client's cursor whenever the host's application applies entries. Without this request,
+    /// the cursor advances only when the host answers a request of this client.
     Follow,
     /// The application needs an entry at this replicated time. The leader appends one when the time has come.
     Alarm {

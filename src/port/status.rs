@@ -65,7 +65,7 @@ pub struct Status {
     pub certificates_trouble: Option<String>,
     /// How this node's state differs from that of other nodes, if its application has found a difference.
     pub difference: Option<String>,
-    /// The metadata that its application has set.
+    /// The metadata that this node's application has set.
     pub metadata: Metadata,
     /// The other members.
     pub peers: Vec<PeerStatus>,

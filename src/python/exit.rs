@@ -2,8 +2,8 @@
 //!
 //! Before Python 3.14, a finalizing interpreter ends each daemon thread that waits for the GIL with `pthread_exit`.
 //! With glibc that unwinds the thread's stack, which aborts the process if the stack has Rust frames. A thread can lose
-//! the GIL in any Python code, so Rust holds a [`PythonCall`] while it calls such code, and the exit waits for a moment
-//! at which there is none.
+//! the GIL in any Python code, so Rust holds a [`PythonCall`] while it calls such code, and the exit waits until no
+//! `PythonCall` exists.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicIsize};
@@ -15,10 +15,10 @@ use pyo3::types::{PyCFunction, PyDict, PyTuple};
 /// How long the exit waits for calls that block.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The number of [`PythonCall`]s. It is negative in a child that was forked inside of one.
+/// The number of [`PythonCall`]s. It is negative in a child process that was forked during such a call.
 static CALLS: AtomicIsize = AtomicIsize::new(0);
 
-/// Set for good when the exit begins to wait: see [`attach`].
+/// Set permanently when the exit begins to wait: see [`attach`].
 static IS_EXITING: AtomicBool = AtomicBool::new(false);
 
 /// Set only while the exit waits: see [`PythonCall::of_application`].
@@ -48,9 +48,10 @@ impl Drop for PythonCall {
     }
 }
 
-/// For threads that Rust has started: runs `work` attached to the interpreter, unless that exits.
+/// For threads that Rust has started: runs `work` attached to the interpreter. Returns `None` if it is exiting.
 pub fn attach<R>(work: impl FnOnce(Python<'_>) -> R) -> Option<R> {
-    // Each side writes its value and then reads the other one, so at least one side sees both.
+    // This thread writes `CALLS` and then reads `IS_EXITING`. The exit writes `IS_EXITING` and then reads `CALLS`. So
+    // at least one of them sees the other's write.
     let _call = PythonCall::begin();
     if IS_EXITING.load(SeqCst) {
         return None;
@@ -76,7 +77,8 @@ pub fn register(py: Python<'_>) -> PyResult<()> {
 
 #[derive(Default)]
 struct WaitForCalls {
-    /// multiprocessing releases the handlers in its children without calling them, and continues.
+    /// Whether the handler was called. A child of `multiprocessing` releases the handlers without calling them, and
+    /// keeps running.
     is_armed: AtomicBool,
 }
 
@@ -100,7 +102,7 @@ impl Drop for WaitForCalls {
                 py.detach(|| std::thread::sleep(Duration::from_millis(1)));
             }
         });
-        // A program can also run the handlers itself, and continue.
+        // Reset this, because a program can run the `atexit` handlers itself and then keep running.
         IS_WAITING.store(false, SeqCst);
     }
 }

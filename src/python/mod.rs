@@ -3,7 +3,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | [`exit`] | keeps the interpreter's exit from aborting a thread in which Rust calls Python |
-//! | [`hints`] | arguments and results whose types the stubs know exactly |
+//! | [`hints`] | arguments and results whose exact Python types appear in the stubs |
 //! | [`logging`] | records for Python's `logging` |
 
 pub mod exit;

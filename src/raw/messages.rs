@@ -288,7 +288,7 @@ messages! {
         entries (entries): Many<Entry>,
         /// The sender's commit index.
         commit (commit): u64,
-        /// In votes, the term of the entry at the commit index.
+        /// In vote requests and their answers, the term of the entry at the commit index.
         commit_term (commit_term): u64,
         /// A snapshot, if the sender no longer has the entries that the receiver needs.
         snapshot (snapshot): Snapshot,

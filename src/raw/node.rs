@@ -221,7 +221,8 @@ impl RawNode {
 
     /// Apply a committed membership change, before you pass its `Ready` to `advance`. Returns the new members, which
     /// you must store. Raises `ConfChangeError` if the change is not allowed: then it has no effect on any node. Also
-    /// raises it if this node knows no members yet, because it was started without any and has received no snapshot.
+    /// raises that error if this node knows no members yet, because it was started without any and has received no
+    /// snapshot.
     #[pyo3(signature = (change: "ConfChange | ConfChangeV2"))]
     fn apply_conf_change(&mut self, change: Change) -> PyResult<ConfState> {
         // The node would otherwise become the only member, and commit alone.
@@ -298,8 +299,8 @@ impl RawNode {
     }
 
     /// Request a read index. Once that index is applied, this node's state includes everything that was committed
-    /// before this call (section 6.4 of the thesis). A later `Ready` has it in a `ReadState` with the same `context`.
-    /// If there is no leader or a message is lost, there is no answer: call this again with another context.
+    /// before this call (section 6.4 of the thesis). A later `Ready` has the index in a `ReadState` with the same
+    /// `context`. If there is no leader or a message is lost, there is no answer: call this again with another context.
     fn read_index(&mut self, context: Bytes<'_>) -> PyResult<()> {
         self.change(|node| node.read_index(context.0.into_owned()))
     }

@@ -19,7 +19,7 @@ pub fn panic_error<T>(outcome: Result<T, String>) -> PyResult<T> {
     outcome.map_err(|panic| PanickedError::new_err(format!("raft-rs refuses this: {panic}")))
 }
 
-/// Refuses the highest possible index, because raft-rs adds 1 to each.
+/// Refuses the highest possible index, because raft-rs adds 1 to these indexes.
 pub fn check_has_successor(indexes: &[u64]) -> PyResult<()> {
     match indexes.contains(&u64::MAX) {
         true => Err(PyValueError::new_err("no entry can follow index 2**64 - 1")),
@@ -142,7 +142,7 @@ fields! {
         pending_request_snapshot, set_pending_request_snapshot: u64,
         /// Whether the member has answered since the leader's last quorum check.
         recent_active, set_recent_active: bool,
-        /// The member's group, or 0. See `ProgressTracker.group_commit`.
+        /// The member's commit group, or 0. See `ProgressTracker.group_commit`.
         commit_group_id, set_commit_group_id: u64,
         /// The last commit index that the member has reported.
         committed_index, set_committed_index: u64,
@@ -299,7 +299,7 @@ impl ProgressTracker {
         in_order(self.0.conf().to_conf_state())
     }
 
-    /// The members' progress by id: copies.
+    /// A copy of each member's progress, by id.
     #[getter]
     fn progress(&self) -> BTreeMap<u64, Progress> {
         self.0.iter().map(|(id, progress)| (*id, Progress(progress.clone()))).collect()
@@ -353,7 +353,7 @@ impl ProgressTracker {
         self.0.quorum_recently_active(id)
     }
 
-    /// Return the highest index that a majority has, and whether groups were used to compute it.
+    /// Return the highest index that a majority has, and whether commit groups were used to compute it.
     fn maximal_committed_index(&mut self) -> (u64, bool) {
         self.0.maximal_committed_index()
     }
@@ -364,7 +364,7 @@ impl ProgressTracker {
         self.0.is_singleton()
     }
 
-    /// Whether an entry is committed only when members of two groups have it.
+    /// Whether an entry is committed only when members of two commit groups have it. See `Raft.assign_commit_groups`.
     #[getter]
     fn group_commit(&self) -> bool {
         self.0.group_commit()

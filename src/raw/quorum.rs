@@ -43,8 +43,8 @@ impl MajorityConfig {
     }
 
     /// Return the highest index that a majority has. `acked` maps each voter to the highest index that it has, and
-    /// `groups` maps it to its group. If there are two groups or more, members of two groups must have the index as
-    /// well.
+    /// `groups` maps each voter to its commit group. If there are two groups or more, members of two groups must have
+    /// the index as well.
     #[pyo3(signature = (acked: "dict[int, int]", groups: "dict[int, int] | None" = None))]
     fn committed_index(&self, acked: Acked, groups: Option<Acked>) -> u64 {
         committed(&config(&self.0), &acked, groups.as_ref()).0

@@ -87,8 +87,8 @@ passes_on! {
         self.read(py, |log| log.match_term(index, term))
     }
 
-    /// Return whether a log with this last entry is at least as up-to-date as this one. Otherwise its node gets no vote
-    /// (section 5.4.1).
+    /// Return whether a log with this last entry is at least as up-to-date as this one. If not, this node refuses to
+    /// vote for a candidate with that log (section 5.4.1 of the paper).
     #[pyo3(signature = (last_index: "int", term: "int"))]
     fn is_up_to_date(&self, py: Python<'_>, last_index: u64, term: u64) -> PyResult<bool> {
         self.read(py, |log| log.is_up_to_date(last_index, term))

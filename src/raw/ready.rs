@@ -328,7 +328,7 @@ value! {
             Ok(Self { content: Some(content), node: 0, last_index: None })
         }
 
-        /// A consecutive number, for `RawNode.on_persist_ready`.
+        /// The sequence number of this `Ready`, for `RawNode.on_persist_ready`.
         #[getter]
         fn number(&self) -> PyResult<u64> {
             Ok(self.content()?.number)

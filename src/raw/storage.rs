@@ -34,7 +34,7 @@ pub struct Raised {
 }
 
 impl Store {
-    /// The adapter for any object. A missing method is an error when raft-rs calls it.
+    /// The adapter for any object. A missing method causes an error only when raft-rs calls that method.
     pub fn new(object: &Bound<'_, PyAny>) -> Self {
         let memory = object.cast::<MemStorage>().ok().map(|storage| storage.get().0.clone());
         Self { object: object.clone().unbind(), memory, raised: Arc::default() }
@@ -270,8 +270,8 @@ impl MemStorage {
         self.0.wl().append(&entries).map_err(errors::of)
     }
 
-    /// Remove the entries before `index`. Raises ValueError if `index` is after the last entry: that one must stay,
-    /// because its term is needed.
+    /// Remove the entries before `index`. Raises ValueError if `index` is after the last entry. The last entry must
+    /// stay, because its term is needed.
     #[pyo3(signature = (index: "int"))]
     fn compact(&self, index: u64) -> PyResult<()> {
         let end = self.last_index()?;

@@ -24,7 +24,7 @@ type Inner = raft::Raft<Store>;
 /// The context of a read, its read index, and the members that have confirmed it.
 type PendingRead = (Cow<'static, [u8]>, u64, Vec<u64>);
 
-/// The current internal state of a node, for tests and teaching. You can set any state. One that Raft itself never
+/// The current internal state of a node, for tests and teaching. You can set any state. A state that Raft itself never
 /// reaches can cause a `PanickedError`, or violate Raft's guarantees.
 #[pyclass(frozen, module = "aioraft.raw")]
 pub struct Raft(pub Py<RawNode>);
@@ -77,7 +77,7 @@ passes_on! {
         heartbeat_timeout: usize,
         /// Ticks since the last heartbeats.
         heartbeat_elapsed: usize,
-        /// Whether this leader may answer reads because of its lease (section 6.4.1 of the thesis).
+        /// Whether this node leads and has `check_quorum`, which lease-based reads need (section 6.4.1 of the thesis).
         in_lease: bool,
         /// Whether the node has a vote, and so can start an election.
         promotable: bool,
@@ -85,7 +85,7 @@ passes_on! {
         has_pending_conf: bool,
         /// Bytes of this leader's uncommitted proposals.
         uncommitted_size: usize,
-        /// Whether an entry is committed only when members of two groups have it.
+        /// Whether an entry is committed only when members of two commit groups have it. See `assign_commit_groups`.
         group_commit: bool,
         /// The memory in bytes that raft-rs has allocated for messages in flight.
         inflight_buffers_size: usize,
@@ -93,7 +93,7 @@ passes_on! {
     call {
         /// Choose a new random election timeout.
         reset_randomized_election_timeout,
-        /// Remove all members from their groups.
+        /// Remove all members from their commit groups.
         clear_commit_group,
         /// Become a candidate: begin a new term and vote for this node, without requesting votes.
         become_candidate,
@@ -151,7 +151,7 @@ passes_on! {
         self.read(py, |raft| SoftState::from(&raft.soft_state()))
     }
 
-    /// The members' progress by id: copies.
+    /// A copy of each member's progress, by id.
     #[getter]
     fn progress(&self, py: Python<'_>) -> PyResult<BTreeMap<u64, Progress>> {
         self.read(py, |raft| raft.prs().iter().map(|(id, one)| (*id, Progress(one.clone()))).collect())
@@ -228,8 +228,8 @@ passes_on! {
         self.write(py, |raft| raft.enable_group_commit(enable))
     }
 
-    /// Set the group of each member, such as its data centre, as pairs of member and group. Raises ValueError for group
-    /// 0.
+    /// Put members into commit groups, such as one for each data centre. `groups` has pairs of (member, group). Raises
+    /// ValueError for group 0.
     #[pyo3(signature = (groups: "list[tuple[int, int]]"))]
     fn assign_commit_groups(&self, py: Python<'_>, groups: Vec<(u64, u64)>) -> PyResult<()> {
         if groups.iter().any(|(_, group)| *group == 0) {
@@ -238,7 +238,7 @@ passes_on! {
         self.write(py, |raft| raft.assign_commit_groups(&groups))
     }
 
-    /// Return whether members of two groups have all committed entries, or None if this node cannot know that.
+    /// Return whether members of two commit groups have all committed entries, or None if this node cannot know that.
     fn check_group_commit_consistent(&self, py: Python<'_>) -> PyResult<Option<bool>> {
         self.write(py, |raft| raft.check_group_commit_consistent())
     }
@@ -253,7 +253,7 @@ passes_on! {
         self.read(py, |raft| raft.apply_to_current_term())
     }
 
-    /// Process a message as `RawNode.step` does, and also one that a node sends to itself.
+    /// Process a message as `RawNode.step` does, but also accept the types that a node sends only to itself.
     fn step(&self, py: Python<'_>, message: &Bound<'_, Message>) -> PyResult<()> {
         self.write(py, |raft| raft.step(message.get().0.clone()))?.map_err(errors::of)
     }
@@ -307,7 +307,7 @@ passes_on! {
         self.write(py, |raft| raft.on_persist_snap(index))
     }
 
-    /// Begin `term` without a known leader, votes or progress of the members.
+    /// Begin `term`, and forget the leader, the received votes and the members' progress.
     #[pyo3(signature = (term: "int"))]
     fn reset(&self, py: Python<'_>, term: u64) -> PyResult<()> {
         self.write(py, |raft| raft.reset(term))

@@ -259,7 +259,7 @@ class Caller:
                             await self._core.wait_applied(self._core.applied)
         except TimeoutError as error:
             raise not_sent(newest.signature.what, self._obstacle(newest.version, lacking)) from error
-        except (FatalError, NodeClosedError) as error:  # the core saw only a wait, so set the outcome
+        except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
             error.outcome = Outcome.NOT_COMMITTED
             raise
 

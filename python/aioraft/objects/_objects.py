@@ -175,7 +175,7 @@ class Objects(StateMachine[Any]):
         `_run_due` runs before the first entry whose timestamp has reached this time."""
         for name, target in self.targets.items():
             target._home, target._name = self, name
-            object.__setattr__(target, "_checked", target._schema().checked)  # which the type parameters determine
+            object.__setattr__(target, "_checked", target._schema().checked)  # now with the type parameters
             for table, hint in target._schema().tables.items():
                 getattr(target, table)._belong_to(self, hint)
         self._methods = Methods(self.targets)
@@ -420,7 +420,7 @@ class State:
         The entry is None if the snapshot is from a node without objects. `is_new` says that no entry was applied yet.
         """
         machine: Iterator[bytes] | None
-        fields: dict[int, Fields] = {}  # by the object's id, since it can have several names
+        fields: dict[int, Fields] = {}  # by `id(object)`, since an object can have several names
         for target in self._targets.values():
             target._alarm = None
             for table in target._schema().tables:
@@ -433,7 +433,7 @@ class State:
         saved = {name: read_fields(it, new[name] | fields.get(id(it), {})) for name, it in self._targets.items()}
         if self._own is not None and machine is not None:
             self._own.restore(next(machine) if is_whole else machine)
-        elif self._own is not None and not is_new:  # a new one has its initial state, as on nodes without a snapshot
+        elif self._own is not None and not is_new:  # a new state machine just keeps its initial state
             raise ConfigError(
                 "the snapshot is from a node without the state_machine that this node has beside its objects: start "
                 "all nodes with it before you send it commands"
@@ -614,13 +614,13 @@ class InitialFields:
         of_object = {id(target): write_fields(target) for target in targets.values()}
         self.fields = {name: of_object[id(target)] for name, target in targets.items()}
         self._taken: set[tuple[int, str]] = set()
-        """The fields that have their values from the log, with their object's id: it can have several names."""
+        """The fields whose values are from the log, as (`id(object)`, field): an object can have several names."""
         self.said: dict[str, Fields] = {}
         """All initial values from the log, including those of objects and fields that this build does not have."""
 
     def receive(self, said: Mapping[str, Fields]) -> None:
-        """Add the fields that no earlier note had. No command has used them yet: a command waits for the notes of
-        the voters, and a note that lists a command also has the fields that it uses.
+        """Add the fields that no earlier note (see `_caller`) had. No command has used them yet: a command waits for
+        the notes of the voters, and a note that lists a command also has the fields that it uses.
         """
         for name, fields in said.items():
             before = self.said.setdefault(name, {})
@@ -645,7 +645,7 @@ class InitialFields:
                 self.fields[name] |= self._untaken(name, fields)
 
     def _untaken(self, name: str, fields: Fields) -> Fields:
-        """Return those of `fields` that the object has, and has no value from the log for. Record them as taken."""
+        """Return the object's fields in `fields` that have no value from the log yet, and add them to `_taken`."""
         key, known = id(self._targets[name]), self.fields[name]
         found = {field: data for field, data in fields.items() if field in known and (key, field) not in self._taken}
         self._taken.update((key, field) for field in found)

@@ -195,7 +195,7 @@ class Remote:
                     raise not_sent(newest.signature.what, str(error)) from error
                 except TimeoutError as error:
                     raise not_sent(newest.signature.what, self._obstacle(newest.version, lacking)) from error
-                except (FatalError, NodeClosedError) as error:  # the core saw only a question, so set the outcome
+                except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
                     error.outcome = Outcome.NOT_COMMITTED
                     raise
                 version, nodes = read_admission()(written)
@@ -363,7 +363,7 @@ class JointAdmission:
         self._core = core
         self._loop = asyncio.get_running_loop()
         self._newest: _Question | None = None
-        """The last question, until it is sent. Commands join no earlier one, so that they keep their order."""
+        """The last question, until it is sent. Commands are added only to this one, so that they keep their order."""
 
     def admits(self, entry: bytes, seconds: float | None) -> asyncio.Future[bool]:
         """Return a future that says whether an entry with this data may be proposed. It can fail only with
@@ -371,7 +371,7 @@ class JointAdmission:
         """
         loop = asyncio.get_running_loop()
         caller: asyncio.Future[bool] = loop.create_future()
-        if loop is not self._loop:  # the caller then asks the core by itself, which raises the error
+        if loop is not self._loop:  # the caller then sends its own question, which raises `WrongLoopError`
             caller.set_result(False)
             return caller
         question = self._newest

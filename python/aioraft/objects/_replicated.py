@@ -1,5 +1,5 @@
-"""What a class of replicated objects declares: its base `Replicated`, its methods by the decorators `command` and
-`query`, what these take and return (`Signature`), and its state (`Schema`).
+"""Declaring replicated objects: the base class `Replicated`, the decorators `command` and `query`, the types of a
+method's arguments and result (`Signature`), and the state of a class (`Schema`).
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ __all__ = [
 
 
 class Home(Protocol):
-    """What an object belongs to: a node, a client, or nothing yet."""
+    """The owner of an object: a node, a client, or `Unattached` until the object is given to one of them."""
 
     entry: Entry
     """The entry that is being applied, or was applied last."""
@@ -89,7 +89,7 @@ class Home(Protocol):
 
     @property
     def open_caller(self) -> Sender | None:
-        """What sends the object's calls. None before the node or client has started, and while a command runs."""
+        """The sender of the object's calls. None before the node or client has started, and while a command runs."""
         ...
 
     @property
@@ -107,7 +107,7 @@ class Home(Protocol):
         ...
 
     def refusal(self, what: str) -> RaftError:
-        """Return the error for a call of `what` while there is no open caller."""
+        """Return the error for a call of `what` while `open_caller` is None."""
         ...
 
 
@@ -135,7 +135,7 @@ UNATTACHED: Final = Unattached()
 
 
 class Sender(Protocol):
-    """What sends the calls of objects: a node's `Caller`, or a client's `Remote`."""
+    """Sends the calls of objects: a node's `Caller`, or a client's `Remote`."""
 
     @property
     def core(self) -> Core:
@@ -221,8 +221,9 @@ class Replicated:
     def on(cls, node: Calls[Any], name: str) -> Self:
         """Return the object called `name` of a node or client. Raises `ConfigError` if the node has none of this class.
 
-        A client returns an object for any name, whose first call fails if the nodes have none. It gets values of your
-        own classes as builtin types, unless it was given `Dict[Price]()` when it was connected.
+        A client returns an object for any name, whose first call fails if the nodes have no such object. Values of your
+        own classes reach a client as builtin types, unless `connect` was given an object that names their class, such
+        as `Dict[Price]()`.
         """
         found = node._find_object(cls, name)
         if not isinstance(found, cls):
@@ -734,7 +735,7 @@ class Schema:
         table: Table[Any, Any] = rows if isinstance(value, Table) and rows._is_new() else Table()
         if target._home is not UNATTACHED:
             table._belong_to(target._home, self.tables[name])
-        table.update(dict(rows))  # in the declared type
+        table.update(dict(rows))  # encodes the values by the declared type
         return table
 
     def check(self, target: Replicated) -> None:

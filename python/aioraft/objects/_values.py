@@ -61,7 +61,7 @@ moves this many deferred ones into `_rows`, so their number shrinks."""
 
 
 class _Unfrozen:
-    """The home of a table that belongs to no node yet, and so may be changed."""
+    """The `Home` (see `_replicated`) of a table that belongs to no node yet. Such a table may be changed."""
 
     is_frozen = False
 
@@ -131,7 +131,7 @@ class Table(MutableMapping[K, V]):
             raise TypeError(f"a key of a Table is a str or an int, not {type(key).__name__}")
         data = self._write(value)
         if self._has_floats and type(value) is not float:
-            data = self._rewritten(data)  # as after a restore: otherwise an `int` would give replicas different digests
+            data = self._rewritten(data)  # make an `int` a `float`, as a restore does, so that digests agree
         if self._home.is_frozen:
             raise changed_outside("a Table")
         if self._reader is None:
@@ -221,11 +221,11 @@ class Table(MutableMapping[K, V]):
     # Snapshots
 
     def _is_new(self) -> bool:
-        """Whether it belongs to no object of a node."""
+        """Whether the table is not attached to a node yet."""
         return self._home is _UNFROZEN
 
     def _belong_to(self, home: Any, hint: Any) -> None:
-        """Hold values of the type `hint`. They must not change while `home` is frozen."""
+        """Attach the table to `home`, with values of the type `hint`. It refuses changes while `home.is_frozen`."""
         self._home = home
         self._has_floats = hint is not Any and has_floats(hint)
         self._is_rewritten = self._has_floats or (hint is not Any and nests(hint))
@@ -244,7 +244,7 @@ class Table(MutableMapping[K, V]):
     def _restore(self, keys: list[K], values: list[bytes]) -> None:
         if self._is_rewritten:
             values = [self._rewritten(data) for data in values]
-        if not self._rows.keys().isdisjoint(keys):  # a snapshot has the rows once for each name of their object
+        if not self._rows.keys().isdisjoint(keys):  # an object with several names has its rows repeated
             new = {key: data for key, data in zip(keys, values, strict=True) if key not in self._rows}
             keys, values = list(new), list(new.values())
         self._rows.update(zip(keys, values, strict=True))

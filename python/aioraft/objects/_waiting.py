@@ -308,8 +308,8 @@ class Watch(AsyncIterator[Update[V]]):
                 newest, found = await self._changes.read(self._through, self._prefix)
                 self._found.extend(found)
                 if not found:
-                    # Everything up to `newest` counts as read. `after` may be ahead of this node, if it is from another
-                    # one.
+                    # Everything up to `newest` counts as read. The caller's `after` may be higher, if it comes from
+                    # another node.
                     self._through = max(self._through or 0, newest)
                     await self._changes.wait(self._prefix)
         except NodeClosedError:

@@ -34,7 +34,7 @@ pub struct Cluster {
     pub sessions: Cell<u64>,
     pub living: RefCell<Vec<u64>>,
     pub leader: RefCell<(NodeId, String)>,
-    /// What the status names.
+    /// The peers that each host lists in its status.
     pub peers: RefCell<Vec<ListedPeer>>,
 }
 
@@ -126,7 +126,7 @@ pub struct Host {
     following: RefCell<Vec<u64>>,
     /// All requests of clients except heartbeats and proposals.
     pub asked: RefCell<Vec<String>>,
-    /// Frames that contain only a floor.
+    /// The number of received frames that contain nothing but `ClientRequest::AnsweredBelow`.
     pub floors_alone: Cell<usize>,
     /// Numbers of the received proposals, in order.
     pub proposed: RefCell<Vec<u64>>,
@@ -179,7 +179,7 @@ impl Host {
         self.open.borrow().len()
     }
 
-    /// Sends the leader to every client.
+    /// Sends the leader's id and address to every client.
     pub fn send_leader(&self) {
         let leader = self.cluster.leader.borrow();
         for connection in self.open.borrow().keys() {
