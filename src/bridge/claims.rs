@@ -99,8 +99,8 @@ impl Claims {
         self.propose_with(py, &CoordinationAction::Renew, URGENT_TOKEN)
     }
 
-    /// Keep a client's locks after it has closed, until they expire, because work under them goes on. Without this
-    /// call, closing frees them at once. On a node this does nothing: its locks always expire.
+    /// Keep a client's locks after it has closed, as if it were killed, because work under them goes on. Without this
+    /// call, closing frees them at once. On a node this does nothing: closing keeps its remaining locks anyway.
     fn keep_session(&self, py: Python<'_>) -> PyResult<()> {
         self.core.get().port_for_call(py)?.inbox.request(Request::KeepSession);
         Ok(())

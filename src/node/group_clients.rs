@@ -50,13 +50,13 @@ struct Departed {
 }
 
 /// What a node does with a client that wants to use a group.
-enum Door {
+enum GroupAccess {
     /// The client may use the group.
-    Open,
+    Granted,
     /// The client waits.
-    Closed,
+    Pending,
     /// The client is refused for this reason, and redirected to these members.
-    Barred(Problem, String, Vec<NodeId>),
+    Refused(Problem, String, Vec<NodeId>),
 }
 
 impl Node {
@@ -104,15 +104,15 @@ impl Node {
         let entering =
             self.hosting.group_clients.entering.iter().map(|(connection, entering)| (*connection, *entering));
         for (connection, Entering { session, ttl_ns, group }) in entering.collect::<Vec<_>>() {
-            match self.door(group) {
-                Door::Closed => continue,
-                Door::Open => {
+            match self.access_to(group) {
+                GroupAccess::Pending => continue,
+                GroupAccess::Granted => {
                     self.hosting.group_clients.groups.insert(connection, group);
                     self.with_clients(group, routes, |clients, context| {
                         clients.open(context, connection, session, ttl_ns)
                     });
                 }
-                Door::Barred(problem, reason, hosts) => {
+                GroupAccess::Refused(problem, reason, hosts) => {
                     let answer = ToClient::NoGroup { problem, reason, hosts };
                     self.put(Output::SendToClient { connection, answer });
                 }
@@ -146,20 +146,20 @@ impl Node {
         hosts
     }
 
-    fn door(&self, group: GroupId) -> Door {
+    fn access_to(&self, group: GroupId) -> GroupAccess {
         let engine = &self.replica.engine;
         let Some(Group { kind, .. }) = engine.groups().get(group) else {
             // A group's id is the index of the entry that created it.
             return match group <= engine.applied() {
-                true => Door::Barred(Problem::Refused, REMOVED.to_owned(), Vec::new()),
-                false => Door::Closed,
+                true => GroupAccess::Refused(Problem::Refused, REMOVED.to_owned(), Vec::new()),
+                false => GroupAccess::Pending,
             };
         };
-        let elsewhere = |reason| Door::Barred(Problem::Elsewhere, reason, self.hosts_of(group));
+        let elsewhere = |reason| GroupAccess::Refused(Problem::Elsewhere, reason, self.hosts_of(group));
         match self.groups.is_in_use(group) {
-            Some(true) => Door::Open,
+            Some(true) => GroupAccess::Granted,
             Some(false) if self.groups.has_stopped(group) => elsewhere(STOPPED.to_owned()),
-            Some(false) if self.hosting.group_clients.kinds.contains_key(kind) => Door::Closed,
+            Some(false) if self.hosting.group_clients.kinds.contains_key(kind) => GroupAccess::Pending,
             Some(false) => elsewhere(format!("the program of node {} has not called groups({kind:?}, ...)", self.id)),
             None => elsewhere(format!("node {} has no copy of the group", self.id)),
         }

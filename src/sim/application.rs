@@ -11,7 +11,7 @@ use super::objects::{self, decode, ObjectAction, Operation};
 use super::operator::FIRST as CHANGES;
 use super::state::ApplicationState;
 use super::trace::{hash_of, mixed};
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::engine::{Applied, CallEnd, Failure, GroupId, Marker, Token, BOOTSTRAP, FIRST_GROUP};
 use crate::port::{self, Completion, Request};
 use crate::storage::snapshot::{Form, Head, SnapshotFile, SnapshotName, SnapshotStore};
@@ -21,7 +21,7 @@ use crate::storage::StorageError;
 const TURN: usize = 64;
 
 /// One in `REMEMBERED_EVERY` applied commands is remembered, and the newest `REMEMBERED_MAX` of these are kept: the
-/// fault `Lie::OldCommand` sends one of them again.
+/// fault `Forgery::OldCommand` sends one of them again.
 const REMEMBERED_EVERY: u64 = 8;
 const REMEMBERED_MAX: usize = 500;
 
@@ -45,7 +45,7 @@ impl World {
             process.application.is_due = !process.application.completions.is_empty();
             if process.application.is_due {
                 let at = world.now + world.rng.u64(MS / 100..MS / 5);
-                world.schedule(at, Happening::Turn(place));
+                world.schedule(at, ScheduledEvent::Turn(place));
             }
             // As in a real process, the application wakes its node at once if it has room for more entries again, or if
             // the node waits for its applied index.
@@ -210,7 +210,7 @@ impl World {
         let Marker { index, term, meta } = marker;
         let Some(results) = process.results_of(group) else { return }; // it was removed
         let (applied, state) = match process.groups.applications.get(&group) {
-            Some(application) => (application.standing().0, application.to_bytes()),
+            Some(application) => (application.final_state().0, application.to_bytes()),
             None => (process.application.applied, process.application.state.to_bytes()),
         };
         assert_eq!(applied, index, "a snapshot was asked for elsewhere than where it belongs");
@@ -221,7 +221,7 @@ impl World {
         self.trace.note(self.now, &[17, machine as u64, index], || {
             format!("node {}: takes a snapshot at {index}", process.id)
         });
-        self.schedule(at, Happening::Captured(process.place, Box::new((head, state))));
+        self.schedule(at, ScheduledEvent::Captured(process.place, Box::new((head, state))));
     }
 
     /// Writes a snapshot's file, or simulates a full disk, and reports the outcome to the node.
@@ -290,7 +290,7 @@ impl World {
         });
         if asked.is_some() {
             self.wake_soon(place.machine);
-            self.schedule(self.now + pause, Happening::Read(place));
+            self.schedule(self.now + pause, ScheduledEvent::Read(place));
         }
     }
 }

@@ -242,7 +242,7 @@ pub(super) fn on_all_processors<T>(items: impl Iterator<Item = T> + Send, run: i
 impl RunFigures {
     /// Adds the figures of another run.
     pub fn add(&mut self, other: &Self) {
-        self.happenings += other.happenings;
+        self.events += other.events;
         self.calls += other.calls;
         self.answered += other.answered;
         self.applied += other.applied;
@@ -276,14 +276,14 @@ impl RunFigures {
 
 impl std::fmt::Display for RunFigures {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { happenings, calls, answered, applied, starts, leaders, refused, worlds, .. } = self;
+        let Self { events, calls, answered, applied, starts, leaders, refused, worlds, .. } = self;
         let Self { lost, late, repeated, succeeded, transferred, snapshots, installed, restored, compacted, .. } = self;
         let Self { remote_calls, remote_calls_of_groups, second_copies, expired, of_groups, .. } = self;
         let Self { histories, undecided, changes, joined, named, recovered, forgotten, .. } = self;
         let hours = (worlds * END) as f64 / SECOND as f64 / 3600.0;
         write!(
             f,
-            "{hours:.1} h of virtual time, {happenings} happenings, {calls} calls ({answered} answered), {applied} \
+            "{hours:.1} h of virtual time, {events} events, {calls} calls ({answered} answered), {applied} \
              applied ({of_groups} in other groups), {starts} starts, {leaders} leaders ({transferred} handed over, {succeeded} times a follower \
              noticed an end), {changes} changes of the members ({joined} joined, {named} by name), \
              {recovered} recovered ({forgotten} entries lost), {refused} connections refused, \

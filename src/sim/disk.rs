@@ -25,7 +25,7 @@ use crate::storage::{memory, GroupState, LogFigures, LogWriter, Opened, StorageE
 
 /// The contents of a disk that holds write batches.
 #[derive(Clone, Debug, Default)]
-pub struct Platter {
+pub struct DiskContents {
     batches: Vec<WriteBatch>,
     /// This many batches survive every crash.
     synced: usize,
@@ -33,7 +33,7 @@ pub struct Platter {
 
 /// A disk that holds write batches.
 #[derive(Clone, Default)]
-pub struct BatchDisk(Arc<Mutex<Platter>>);
+pub struct BatchDisk(Arc<Mutex<DiskContents>>);
 
 impl BatchDisk {
     /// Opens the log. What is recovered becomes durable with the first synced write.
@@ -62,23 +62,23 @@ impl BatchDisk {
 
     /// The power fails: of the batches that were not synced, the disk keeps a random number, from the first one on.
     pub fn lose_power(&self, rng: &mut Rng) {
-        let mut platter = self.0.lock();
-        let kept = rng.usize(platter.synced..=platter.batches.len());
-        platter.batches.truncate(kept);
+        let mut contents = self.0.lock();
+        let kept = rng.usize(contents.synced..=contents.batches.len());
+        contents.batches.truncate(kept);
     }
 
     /// The process is killed: only the batch that was being written can be torn. A torn batch is cut off.
     pub fn kill(&self, writing: bool, rng: &mut Rng) {
-        let mut platter = self.0.lock();
-        if writing && platter.batches.len() > platter.synced && rng.bool() {
-            platter.batches.pop();
+        let mut contents = self.0.lock();
+        if writing && contents.batches.len() > contents.synced && rng.bool() {
+            contents.batches.pop();
         }
     }
 
     /// A copy of what is durable.
-    pub fn copy(&self) -> Platter {
-        let platter = self.0.lock();
-        Platter { batches: platter.batches[..platter.synced].to_vec(), synced: platter.synced }
+    pub fn copy(&self) -> DiskContents {
+        let contents = self.0.lock();
+        DiskContents { batches: contents.batches[..contents.synced].to_vec(), synced: contents.synced }
     }
 }
 
@@ -96,8 +96,8 @@ impl LogWriter for Writer {
             self.disk.begin(&batch);
         }
         if batch.sync {
-            let mut platter = self.disk.0.lock();
-            platter.synced = platter.batches.len();
+            let mut contents = self.disk.0.lock();
+            contents.synced = contents.batches.len();
         }
         self.memory.write(batch)
     }
@@ -126,7 +126,7 @@ pub enum Disk {
 #[derive(Default)]
 pub enum Copy {
     /// The batches of a [`BatchDisk`].
-    Batches(Platter),
+    Batches(DiskContents),
     /// The files of a [`FileDisk`].
     #[cfg(feature = "mutants")]
     Files(Directory),
@@ -185,7 +185,7 @@ impl Disk {
     /// Replaces the contents of the disk.
     pub fn replace(&mut self, copy: Copy) {
         *self = match (&*self, copy) {
-            (_, Copy::Batches(platter)) => Self::Batches(BatchDisk(Arc::new(Mutex::new(platter)))),
+            (_, Copy::Batches(contents)) => Self::Batches(BatchDisk(Arc::new(Mutex::new(contents)))),
             #[cfg(feature = "mutants")]
             (_, Copy::Files(directory)) => Self::Files(FileDisk { directory, power: Power::default() }),
             (Self::Batches(_), Copy::Empty) => Self::new(false),

@@ -90,7 +90,7 @@ pub enum MachineEvent<'a> {
     /// disk, and the removal is wrong.
     Displaces { id: NodeId, is_healthy: bool },
     /// The term, role or indexes of a node in a formed cluster have changed. The event includes the node's members.
-    Members(Standpoint<'a>),
+    Members(NodeView<'a>),
     /// A node grants its vote to another one in this term.
     Voted { term: u64, from: NodeId, to: NodeId },
     /// A node confirms to another one that its disk holds the leader's log up to `index`.
@@ -161,7 +161,7 @@ pub enum ChangeEnded {
 
 /// The state of a node at one moment.
 #[derive(Clone, Copy, Debug)]
-pub struct Standpoint<'a> {
+pub struct NodeView<'a> {
     pub id: NodeId,
     /// Its term and role, and its commit and applied indexes.
     pub cursors: Cursors,
@@ -175,7 +175,7 @@ pub struct Standpoint<'a> {
 
 /// The state of a machine's node at the end of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct FinalState {
     /// The leader, as far as the node knows.
     pub leader: Option<NodeId>,
     /// The engine's applied index.
@@ -190,7 +190,7 @@ pub struct Standing {
 #[derive(Clone, Debug, Default)]
 pub struct Ending {
     /// Machines that must have recovered, and the state of their nodes, if they run.
-    pub healthy: Vec<(MachineId, Option<Standing>)>,
+    pub healthy: Vec<(MachineId, Option<FinalState>)>,
     /// Whether enough of them are healthy for the cluster to work.
     pub recovers: bool,
     /// Nodes that still run although they were removed and could have learned of it.
@@ -198,7 +198,7 @@ pub struct Ending {
     /// Members that joined by name and have no vote.
     pub without_a_vote: Vec<NodeId>,
     /// The groups of each healthy machine: the applied index, and a hash of the state.
-    pub groups: Vec<(MachineId, GroupStandings)>,
+    pub groups: Vec<(MachineId, GroupFinalStates)>,
     /// How many replicas each group should have.
     pub replicas: usize,
     /// Groups whose members have lost their majority, although the cluster has not.
@@ -208,4 +208,4 @@ pub struct Ending {
 }
 
 /// The applied index of each group, and a hash of its state.
-pub type GroupStandings = BTreeMap<GroupId, (u64, u64)>;
+pub type GroupFinalStates = BTreeMap<GroupId, (u64, u64)>;

@@ -13,7 +13,7 @@ use super::machine::Process;
 use super::network::MachineId;
 use super::plan::{Plan, LAST_CALLS};
 use super::trace::mixed;
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::TableAction;
 use crate::engine::{CallEnd, GroupId, Token};
@@ -49,7 +49,7 @@ impl GroupApplication {
     }
 
     /// Its applied index, and a hash of its state.
-    pub fn standing(&self) -> (u64, u64) {
+    pub fn final_state(&self) -> (u64, u64) {
         (self.cursor.applied(), self.digest())
     }
 
@@ -111,7 +111,7 @@ impl World {
     pub(super) fn begin_group_clients(&mut self) {
         for machine in 0..if self.plan.groups > 0 { self.plan.machines() } else { 0 } {
             let at = self.callers.group_clients.rng.u64(2 * SECOND..4 * SECOND);
-            self.schedule(at, Happening::GroupClient(machine));
+            self.schedule(at, ScheduledEvent::GroupClient(machine));
         }
     }
 
@@ -125,7 +125,7 @@ impl World {
         let pause = self.plan.group_pause;
         let one_in = if pause < PAUSE { 10_000 } else { 100 };
         let pause = self.callers.group_clients.rng.u64(0..if is_lull { 40 * pause } else { 2 * pause });
-        self.schedule(self.now + pause, Happening::GroupClient(machine));
+        self.schedule(self.now + pause, ScheduledEvent::GroupClient(machine));
         if !self.may_call(machine) {
             return;
         }
@@ -238,7 +238,7 @@ impl World {
                 let bytes = file.chunks().collect::<Result<Vec<_>, _>>().expect("the file is whole").concat();
                 application.replace(&bytes);
                 application.cursor.set_applied(index);
-                let (through, digest) = application.standing();
+                let (through, digest) = application.final_state();
                 self.report(machine, &MachineEvent::GroupReached { group, through, digest });
             }
             Completion::Ended(token, CallEnd::Failed(failure)) => {

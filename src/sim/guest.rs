@@ -103,7 +103,7 @@ impl World {
     pub(super) fn stop_poisoned(&mut self, machine: MachineId) {
         let process = self.machines[machine].process.as_ref();
         let poisoned = process.filter(|process| process.application.is_poisoned);
-        if let Some(down) = poisoned.map(|process| process.fate.down) {
+        if let Some(down) = poisoned.map(|process| process.planned_end.down) {
             self.kill(machine, down);
         }
     }

@@ -10,8 +10,8 @@ use super::disk::Disk;
 use super::event::MachineEvent;
 use super::machine::{Image, Machine};
 use super::network::{arrived, rerouted, MachineId, Packet};
-use super::plan::{Crash, Fault, Lie, Target, HEALED};
-use super::world::{Happening, World};
+use super::plan::{Crash, Fault, Forgery, Target, HEALED};
+use super::world::{ScheduledEvent, World};
 use crate::engine::{NodeId, BOOTSTRAP};
 use crate::port::Request;
 
@@ -25,7 +25,7 @@ impl World {
         match fault {
             Fault::Crash { target, kind, after, down } => {
                 self.with_process(target, |process| {
-                    (process.fate.crash, process.fate.down) = (Some((after, kind)), down)
+                    (process.planned_end.crash, process.planned_end.down) = (Some((after, kind)), down)
                 });
             }
             Fault::Burst { target, calls } => self.burst(target, calls),
@@ -33,7 +33,7 @@ impl World {
             Fault::Close { target, drain, down } => {
                 let machine = self.with_process(target, |process| {
                     process.queues.inbox.requests.push(Request::Close { drain: Duration::from_nanos(drain) });
-                    process.fate.down = down;
+                    process.planned_end.down = down;
                 });
                 self.wake_soon(machine);
             }
@@ -44,13 +44,13 @@ impl World {
                 for other in 0..self.machines.len() {
                     self.wires.between(machine, other).into_iter().for_each(|id| self.fall_silent(id));
                 }
-                self.schedule(self.now + lasts, Happening::FaultEnds(number));
+                self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
             }
             Fault::BlockApplication { target, lasts } => {
                 let machine = self.resolve(target);
                 let until = self.machines[machine].faults.blocked_until.max(self.now + lasts);
                 self.machines[machine].faults.blocked_until = until;
-                self.schedule(self.now + lasts, Happening::FaultEnds(number));
+                self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
             }
             Fault::Isolate { target, lasts } => {
                 let inside = self.resolve(target);
@@ -66,17 +66,17 @@ impl World {
                 }
                 let ids = self.wires.connections.keys().copied().collect::<Vec<_>>();
                 ids.into_iter().for_each(|id| self.fall_silent(id));
-                self.schedule(self.now + lasts, Happening::FaultEnds(number));
+                self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
             }
             Fault::SlowLink { one, other, delay, lasts } => {
                 self.wires.link(one, other).delay = delay;
                 self.wires.link(other, one).delay = delay;
                 [one, other].into_iter().for_each(|machine| self.report(machine, &MachineEvent::LinkSlows));
-                self.schedule(self.now + lasts, Happening::FaultEnds(number));
+                self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
             }
             Fault::Loss { per_mille, lasts } => {
                 self.wires.loss_per_mille = per_mille;
-                self.schedule(self.now + lasts, Happening::FaultEnds(number));
+                self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
             }
             Fault::Break { one, other } => self.break_connections(one, other),
             Fault::Reset { target, hangs_up_for } => {
@@ -89,7 +89,7 @@ impl World {
                 self.machines[machine].faults.slow_disk = Some((fsync, self.now + lasts));
             }
             Fault::FailDisk { target, down } => {
-                let machine = self.with_process(target, |process| process.fate.down = down);
+                let machine = self.with_process(target, |process| process.planned_end.down = down);
                 self.machines[machine].faults.disk_fails = self.machines[machine].process.is_some();
             }
             Fault::Sleep { target, by } => {
@@ -104,7 +104,7 @@ impl World {
             Fault::Wipe { target, down } => self.replace_disk(target, Image::default(), down),
             Fault::RollBack { target, copied, down } => self.roll_back(number, target, copied, down),
             Fault::Clone { target, copied, lasts } => self.run_clone(number, target, copied, lasts),
-            Fault::Forge { from, to, lie } => self.forge(from, to, lie),
+            Fault::Forge { from, to, forgery } => self.forge(from, to, forgery),
             Fault::WrongMembers { target, fewer, down } => self.start_with_wrong_members(number, target, fewer, down),
             Fault::Change { at, ask, timeout, twice } => self.ask_for_change(at, ask, timeout, twice),
             Fault::LoseQuorum { survivor } => self.lose_quorum(survivor),
@@ -162,15 +162,15 @@ impl World {
             at.round_at = u64::MAX;
             let place = at.process.as_mut().map(|process| {
                 if !process.node.is_closing() {
-                    process.fate.crash = None;
+                    process.planned_end.crash = None;
                 }
                 process.place
             });
             self.report(machine, &MachineEvent::WasHeldUp);
             match place {
                 Some(place) => {
-                    self.schedule(self.now, Happening::Turn(place));
-                    self.schedule(self.now, Happening::Written(place));
+                    self.schedule(self.now, ScheduledEvent::Turn(place));
+                    self.schedule(self.now, ScheduledEvent::Written(place));
                     self.wake(machine, self.now);
                 }
                 None => self.start_again(machine, SECOND),
@@ -215,7 +215,7 @@ impl World {
 
     pub(super) fn kill(&mut self, machine: MachineId, down: u64) {
         if let Some(mut process) = self.machines[machine].process.take() {
-            process.fate.down = down;
+            process.planned_end.down = down;
             self.crash(machine, process, Crash::Kill);
         }
     }
@@ -322,19 +322,19 @@ impl World {
         self.trace
             .note(self.now, &[16, number as u64], || format!("machine {clone} runs a clone of machine {machine}"));
         self.start_at(clone, self.now);
-        self.schedule(self.now + lasts, Happening::FaultEnds(number));
+        self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
     }
 
     /// Sends a message in the name of `from`, with the receiver's own term.
-    fn forge(&mut self, from: MachineId, to: MachineId, lie: Lie) {
+    fn forge(&mut self, from: MachineId, to: MachineId, forgery: Forgery) {
         // `UnknownEntries`, `StaleReject` and `OldCommand` are sent to the leader, if there is one.
-        let to = match lie {
-            Lie::UnknownEntries | Lie::StaleReject | Lie::OldCommand => self.resolve(Target::LeaderOr(to)),
-            Lie::Gap | Lie::LostLog | Lie::Empty => to,
+        let to = match forgery {
+            Forgery::UnknownEntries | Forgery::StaleReject | Forgery::OldCommand => self.resolve(Target::LeaderOr(to)),
+            Forgery::Gap | Forgery::LostLog | Forgery::Empty => to,
         };
         let from = if from == to { (from + 1) % self.plan.nodes } else { from };
         let sender = self.machines[from].node;
-        if lie == Lie::OldCommand {
+        if forgery == Forgery::OldCommand {
             return self.send_old_command(from, to);
         }
         let Some(process) = self.machines[to].process.as_mut() else { return };
@@ -346,21 +346,21 @@ impl World {
         let (term, last) = (status.term, status.last_index);
         let mut message = Message { from: sender, to: process.id, term, ..Default::default() };
         let entry = |index| Entry { index, term, ..Default::default() };
-        let kind = match lie {
-            Lie::Gap => {
+        let kind = match forgery {
+            Forgery::Gap => {
                 (message.index, message.log_term, message.commit) = (last + FAR, 0, last + FAR + 1);
                 message.entries = vec![entry(last + FAR + 1)];
                 MessageType::MsgAppend
             }
-            Lie::LostLog => {
+            Forgery::LostLog => {
                 message.commit = last + FAR;
                 MessageType::MsgHeartbeat
             }
-            Lie::UnknownEntries => {
+            Forgery::UnknownEntries => {
                 message.index = last + FAR;
                 MessageType::MsgAppendResponse
             }
-            Lie::StaleReject => {
+            Forgery::StaleReject => {
                 let matched = status.peers.iter().find(|(id, _)| *id == sender).and_then(|(_, progress)| *progress);
                 message.index = matched.map_or(0, |progress| progress.matched);
                 message.reject_hint = self.rng.u64(0..=message.index);
@@ -369,17 +369,17 @@ impl World {
                 process.network.occurred.push(rerouted(sender));
                 MessageType::MsgAppendResponse
             }
-            Lie::Empty if self.rng.bool() => {
+            Forgery::Empty if self.rng.bool() => {
                 message.term = 0;
                 MessageType::MsgReadIndex
             }
-            Lie::Empty | Lie::OldCommand => MessageType::MsgPropose,
+            Forgery::Empty | Forgery::OldCommand => MessageType::MsgPropose,
         };
         message.set_msg_type(kind);
         // Only a leader sends the messages of `Gap` and `LostLog`, and raft-rs panics if a leader receives them in its
         // own term.
         let leads = status.leader == Some(process.id);
-        if leads == matches!(lie, Lie::UnknownEntries | Lie::StaleReject | Lie::Empty) {
+        if leads == matches!(forgery, Forgery::UnknownEntries | Forgery::StaleReject | Forgery::Empty) {
             process.network.occurred.push(arrived(sender, Packet::Raft(process.node.replica.group, Box::new(message))));
             self.wake_soon(to);
         }
@@ -428,6 +428,6 @@ impl World {
         self.kill(machine, MS);
         self.machines[machine].launch.wrong_members = Some(members);
         self.start_at(machine, self.now + MS);
-        self.schedule(self.now + down + SECOND, Happening::FaultEnds(number));
+        self.schedule(self.now + down + SECOND, ScheduledEvent::FaultEnds(number));
     }
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use super::clock::{Time, MS, SECOND};
 use super::event::{MachineEvent, Stopped};
 use super::groups::OwnGroups;
-use super::machine::{Application, ApplicationQueues, Fate, Persister, Process, ProcessNetwork, Seen};
+use super::machine::{Application, ApplicationQueues, Persister, PlannedEnd, Process, ProcessNetwork, Seen};
 use super::network::{MachineId, PeerConnections, Place};
 use super::plan::{Crash, HEALED};
 use super::state::ApplicationState;
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::driver::options::Joins;
 use crate::driver::persister::{gather, Persisted};
 use crate::driver::start::{resume, Resumed};
@@ -47,12 +47,12 @@ impl World {
                 for peer in process.network.addresses.keys().copied().collect::<Vec<_>>() {
                     process.network.peers.entry(peer).or_default().dialling = true;
                     let at = self.now + self.rng.u64(0..10 * MS);
-                    self.schedule(at, Happening::Dial(place, peer));
+                    self.schedule(at, ScheduledEvent::Dial(place, peer));
                 }
                 let at = self.now + self.rng.u64(0..SECOND);
-                self.schedule(at, Happening::Read(place));
+                self.schedule(at, ScheduledEvent::Read(place));
                 if self.plan.lock_ttl.is_some() && machine < self.plan.machines() {
-                    self.schedule(at, Happening::Locks(place));
+                    self.schedule(at, ScheduledEvent::Locks(place));
                 }
                 self.machines[machine].process = Some(process);
                 if let Some(guest) = &mut self.guest {
@@ -149,7 +149,7 @@ impl World {
                 results,
             },
             seen: Seen::default(),
-            fate: Fate { crash: None, down: SECOND },
+            planned_end: PlannedEnd { crash: None, down: SECOND },
             application,
             groups: OwnGroups::default(),
             rounds: 0,
@@ -267,7 +267,7 @@ impl World {
         if self.plan.sees_exits && !silently {
             self.report_exit(&process);
         }
-        let down = process.fate.down;
+        let down = process.planned_end.down;
         drop(process);
         self.ended(machine, why);
         self.start_again(machine, down);
@@ -281,14 +281,14 @@ impl World {
         for place in others.filter(|other| other.id != start.id).map(|other| other.place).collect::<Vec<_>>() {
             let most = if self.rng.bool() { 5 * MS } else { EXIT_WAIT.as_nanos() as Time };
             let at = self.now + self.rng.u64(0..most);
-            self.schedule(at, Happening::Arrival(place, Box::new(NetworkEvent::Exited { start })));
+            self.schedule(at, ScheduledEvent::Arrival(place, Box::new(NetworkEvent::Exited { start })));
         }
     }
 
     /// Carries out the last outputs of a node, and lets its application handle them. A scheduled crash no longer
     /// applies.
     fn carry_out_last(&mut self, machine: MachineId, process: &mut Process) {
-        process.fate.crash = None;
+        process.planned_end.crash = None;
         // Only a scheduled crash could interrupt `carry_out`.
         let _ = self.carry_out(machine, process);
         self.complete(process);
@@ -318,7 +318,7 @@ impl World {
             connection.open[end] = false;
             if connection.open[1 - end] {
                 let at = self.now + self.rng.u64(SECOND..5 * SECOND);
-                self.schedule(at, Happening::Closed(id, 1 - end));
+                self.schedule(at, ScheduledEvent::Closed(id, 1 - end));
             } else {
                 self.wires.connections.remove(&id);
             }

@@ -9,7 +9,7 @@ use super::event::MachineEvent;
 use super::machine::Process;
 use super::network::{MachineId, Place};
 use super::plan::HEALED;
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::{Failure, Token, Until};
 use crate::port::{ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request};
@@ -113,7 +113,7 @@ impl World {
         if runs.is_some() {
             self.wake_soon(place.machine);
             let pause = self.callers.locks.rng.u64(20..200) * MS;
-            self.schedule(self.now + pause, Happening::Locks(place));
+            self.schedule(self.now + pause, ScheduledEvent::Locks(place));
         }
     }
 

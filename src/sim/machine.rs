@@ -218,7 +218,7 @@ pub struct Process {
     pub queues: ApplicationQueues,
     /// The state of its engine that was last reported to the checkers.
     pub seen: Seen,
-    pub fate: Fate,
+    pub planned_end: PlannedEnd,
     pub application: Application,
     /// The applications of all other groups.
     pub groups: OwnGroups,
@@ -252,7 +252,7 @@ pub struct ApplicationQueues {
 }
 
 /// How a process is going to end.
-pub struct Fate {
+pub struct PlannedEnd {
     /// The scheduled crash, and how many steps come before it.
     pub crash: Option<(u32, Crash)>,
     /// How long the process stays down after its end.

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use raft::eraftpb::{ConfState, Message, MessageType};
 
 use super::clock::{MS, SECOND};
-use super::event::{MachineEvent, Standpoint};
+use super::event::{MachineEvent, NodeView};
 use super::machine::{address, Process};
 use super::network::MachineId;
 use super::plan::{Crash, HEALED};
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::engine::membership::Membership;
 use crate::engine::NodeId;
 use crate::transport::Source;
@@ -25,16 +25,20 @@ impl World {
         process.network.addresses.entry(peer).or_default().learn(source, address);
         let entry = process.network.peers.entry(peer).or_default();
         if entry.dialled.is_none() && !std::mem::replace(&mut entry.dialling, true) {
-            self.schedule(self.now, Happening::Dial(process.place, peer));
+            self.schedule(self.now, ScheduledEvent::Dial(process.place, peer));
         }
     }
 
     /// In some runs, processes often crash when a membership change is appended or takes effect.
     pub(super) fn crash_in_change(&mut self, process: &mut Process) {
-        if self.plan.troubled_changes && self.now < HEALED && process.fate.crash.is_none() && self.rng.u32(0..12) == 0 {
+        if self.plan.troubled_changes
+            && self.now < HEALED
+            && process.planned_end.crash.is_none()
+            && self.rng.u32(0..12) == 0
+        {
             let kind = if self.rng.bool() { Crash::PowerLoss } else { Crash::Kill };
-            process.fate.crash = Some((self.rng.u32(0..60), kind));
-            process.fate.down = self.rng.u64(50..3000) * MS;
+            process.planned_end.crash = Some((self.rng.u32(0..60), kind));
+            process.planned_end.down = self.rng.u64(50..3000) * MS;
         }
     }
 
@@ -60,9 +64,8 @@ impl World {
         }
         process.seen.cursors = Some(cursors);
         let (id, ticks, conf) = (process.id, process.node.ticks(), process.node.replica.engine.conf_state());
-        let standpoint =
-            Standpoint { id, ticks, cursors, conf: &conf, membership: process.node.replica.engine.membership() };
-        self.report(machine, &MachineEvent::Members(standpoint));
+        let view = NodeView { id, ticks, cursors, conf: &conf, membership: process.node.replica.engine.membership() };
+        self.report(machine, &MachineEvent::Members(view));
     }
 
     /// The latest membership that any formed node knows, or the founders if no node is formed yet.

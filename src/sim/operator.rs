@@ -10,7 +10,7 @@ use super::machine::{name, Image, Process};
 use super::members::has_quorum;
 use super::network::MachineId;
 use super::plan::{JoinId, PlannedChange, Target, HEALED};
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::driver::options::Joins;
 use crate::engine::formation::Identity;
 use crate::engine::membership::{Change, Member, Membership, Metadata};
@@ -123,7 +123,7 @@ impl World {
             // The answer was lost or is late: the operator repeats the request, through the same node or another one.
             let again = self.through_any(&request, timeout);
             let later = self.now + self.rng.u64(1..3000) * MS;
-            self.schedule(later, Happening::AskAgain(Box::new(again)));
+            self.schedule(later, ScheduledEvent::AskAgain(Box::new(again)));
         }
         // A machine that joins by name repeats its request until it is a member, or until the node that it asks is
         // down.
@@ -248,7 +248,7 @@ impl World {
     fn ask_later(&mut self, again: Option<Again>) {
         if let Some(again) = again {
             let later = self.now + self.rng.u64(1..2000) * MS;
-            self.schedule(later, Happening::AskAgain(Box::new(again)));
+            self.schedule(later, ScheduledEvent::AskAgain(Box::new(again)));
         }
     }
 

@@ -93,7 +93,7 @@ pub enum JoinId {
 
 /// A message that would make raft-rs panic, or accept something wrong, if the engine did not check it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lie {
+pub enum Forgery {
     /// An append message whose entries leave a gap.
     Gap,
     /// A heartbeat that commits entries which the receiver does not have.
@@ -158,7 +158,7 @@ pub enum Fault {
     /// A second process of the same node runs on an earlier copy of the disk.
     Clone { target: Target, copied: Time, lasts: Time },
     /// One member sends another a message that no correct peer sends.
-    Forge { from: usize, to: usize, lie: Lie },
+    Forge { from: usize, to: usize, forgery: Forgery },
     /// The node is started again with a wrong list of members: one member is missing if `fewer`, otherwise that member
     /// has a wrong address.
     WrongMembers { target: Target, fewer: bool, down: Time },
@@ -702,7 +702,7 @@ impl Plan {
         for at in (6 * SECOND..HEALED - 2 * SECOND).step_by(SECOND as usize) {
             let from = rng.usize(0..self.nodes);
             let to = (from + rng.usize(1..self.nodes)) % self.nodes;
-            self.faults.push(scheduled(at, Fault::Forge { from, to, lie: Lie::Empty }));
+            self.faults.push(scheduled(at, Fault::Forge { from, to, forgery: Forgery::Empty }));
         }
     }
 
@@ -918,7 +918,14 @@ impl Plan {
     }
 }
 
-const LIES: [Lie; 6] = [Lie::Gap, Lie::LostLog, Lie::UnknownEntries, Lie::StaleReject, Lie::Empty, Lie::OldCommand];
+const FORGERIES: [Forgery; 6] = [
+    Forgery::Gap,
+    Forgery::LostLog,
+    Forgery::UnknownEntries,
+    Forgery::StaleReject,
+    Forgery::Empty,
+    Forgery::OldCommand,
+];
 
 fn pick<'a, T>(rng: &mut Rng, from: &'a [T]) -> &'a T {
     &from[rng.usize(0..from.len())]
@@ -1071,7 +1078,7 @@ fn fault(rng: &mut Rng, kind: u32, nodes: usize, at: Time) -> Fault {
         15 if rng.bool() => Fault::Wipe { target, down },
         15 => Fault::WrongMembers { target, fewer: rng.bool(), down },
         16 => Fault::RollBack { target, copied: rng.u64(0..=at), down },
-        17 => Fault::Forge { from: machine, to: other, lie: *pick(rng, &LIES) },
+        17 => Fault::Forge { from: machine, to: other, forgery: *pick(rng, &FORGERIES) },
         _ => Fault::Clone { target, copied: rng.u64(0..=at), lasts: lasts + SECOND },
     }
 }

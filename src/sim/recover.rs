@@ -13,7 +13,7 @@ use super::members::has_quorum;
 use super::network::MachineId;
 use super::plan::{Crash, HEALED};
 use super::workload::fresh_keys;
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::driver::recover::{draft, go_through, RecoverError};
 use crate::engine::FIRST_GROUP;
 use crate::storage::Opened;
@@ -44,7 +44,7 @@ impl World {
             at.storage.put_back(Image::default());
             (at.runs, at.is_written_off, at.starts_at) = (false, true, None);
         }
-        self.schedule(self.now + LEADER_TIMEOUT, Happening::Recover(survivor));
+        self.schedule(self.now + LEADER_TIMEOUT, ScheduledEvent::Recover(survivor));
     }
 
     /// Whether this machine runs a member that has lost nothing.
@@ -76,7 +76,7 @@ impl World {
         let all_run = machines.filter(|at| at.runs && !at.is_written_off).all(|at| at.process.is_some());
         if !all_run || self.has_any_quorum() || !self.is_intact(machine) {
             if self.now < GIVEN_UP {
-                self.schedule(self.now + SECOND, Happening::Recover(machine));
+                self.schedule(self.now + SECOND, ScheduledEvent::Recover(machine));
             }
             return;
         }

@@ -14,7 +14,7 @@ use super::machine::Process;
 use super::network::{ConnectionId, MachineId, Place, REMOTES};
 use super::objects::{encode, ObjectAction, Operation};
 use super::plan::{Plan, HEALED, LAST_CALLS};
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::engine::command::CommandKind;
 use crate::engine::coordination::{self, ClaimId};
 use crate::engine::{GroupId, NodeId, Token};
@@ -151,7 +151,7 @@ impl World {
     pub(super) fn begin_remotes(&mut self) {
         for remote in 0..self.callers.remotes.all.len() {
             let at = self.callers.remotes.rng.u64(0..5 * SECOND);
-            self.schedule(at, Happening::Remote(remote));
+            self.schedule(at, ScheduledEvent::Remote(remote));
         }
     }
 
@@ -180,7 +180,7 @@ impl World {
             return self.leave_host(remote);
         }
         let pause = self.callers.remotes.rng.u64(MS..=2 * self.plan.think);
-        self.schedule(self.now + pause, Happening::Remote(remote));
+        self.schedule(self.now + pause, ScheduledEvent::Remote(remote));
     }
 
     fn call_remotely(&mut self, remote: usize) {
@@ -340,7 +340,7 @@ impl World {
         }
         let at = host.arrivals.0.max(self.now + later);
         let left = NetworkEvent::ClientLeft { connection: host.connection };
-        self.schedule(at, Happening::Arrival(host.place, Box::new(left)));
+        self.schedule(at, ScheduledEvent::Arrival(host.place, Box::new(left)));
     }
 
     /// All clients lose their connections.
@@ -356,7 +356,7 @@ impl World {
         host.arrivals.0 = host.arrivals.0.max(arrives);
         let (at, place) = (host.arrivals.0, host.place);
         let arrival = NetworkEvent::Client { connection: host.connection, requests };
-        self.schedule(at, Happening::Arrival(place, Box::new(arrival)));
+        self.schedule(at, ScheduledEvent::Arrival(place, Box::new(arrival)));
     }
 
     /// Whether this is a request on a connection that has broken.
@@ -385,7 +385,7 @@ impl World {
         let (least, most) = self.plan.latency;
         host.arrivals.1 = host.arrivals.1.max(self.now + rng.u64(least..=most));
         let at = host.arrivals.1;
-        self.schedule(at, Happening::Reply(remote, connection, Box::new(answer)));
+        self.schedule(at, ScheduledEvent::Reply(remote, connection, Box::new(answer)));
     }
 
     pub(super) fn reply_arrives(&mut self, remote: usize, connection: ConnectionId, reply: ToClient) {

@@ -11,7 +11,7 @@ use super::machine::{Process, ToApplication};
 use super::network::{MachineId, Packet, PeerConnections};
 use super::plan::{Crash, HEALED};
 use super::trace::hash_of;
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::driver::persister::gather;
 use crate::engine::membership::Change;
 use crate::engine::{Fault, GroupId, Leadership, NodeId, Persist, BOOTSTRAP, FIRST_GROUP};
@@ -50,7 +50,7 @@ impl From<Ended> for Halt {
 impl Process {
     /// Takes one step. A scheduled crash happens between two steps.
     fn step(&mut self) -> Result<(), Halt> {
-        match &mut self.fate.crash {
+        match &mut self.planned_end.crash {
             Some((0, kind)) => Err(Halt::Crash(*kind)),
             Some((left, _)) => {
                 *left -= 1;
@@ -377,7 +377,7 @@ impl World {
             (true, None) => self.rng.u64(least..=most),
         };
         process.persister.writing = Some(gathered);
-        self.schedule(self.now + takes, Happening::Written(process.place));
+        self.schedule(self.now + takes, ScheduledEvent::Written(process.place));
     }
 
     /// In some runs, processes crash and disks are slow when a snapshot is installed.
@@ -388,16 +388,16 @@ impl World {
         match self.rng.u32(0..4) {
             0 | 1 => {
                 let kind = if self.rng.bool() { Crash::PowerLoss } else { Crash::Kill };
-                process.fate.crash = Some((self.rng.u32(0..80), kind));
-                process.fate.down = self.rng.u64(50..800) * MS;
+                process.planned_end.crash = Some((self.rng.u32(0..80), kind));
+                process.planned_end.down = self.rng.u64(50..800) * MS;
             }
             2 => {
                 let fsync = self.rng.u64(300..3000) * MS;
                 self.machines[machine].faults.slow_disk = Some((fsync, self.now + fsync));
                 if self.plan.edition >= 21 {
                     // At this crash the application may have restored a snapshot whose installation is not durable.
-                    process.fate.crash = Some((self.rng.u32(0..200), Crash::PowerLoss));
-                    process.fate.down = self.rng.u64(50..800) * MS;
+                    process.planned_end.crash = Some((self.rng.u32(0..200), Crash::PowerLoss));
+                    process.planned_end.down = self.rng.u64(50..800) * MS;
                 }
             }
             _ => {}
@@ -412,7 +412,7 @@ impl World {
         process.application.completions.extend(process.queues.completions.drain(..));
         if !std::mem::replace(&mut process.application.is_due, true) {
             let at = self.now + self.rng.u64(MS / 100..MS / 2);
-            self.schedule(at, Happening::Turn(process.place));
+            self.schedule(at, ScheduledEvent::Turn(process.place));
         }
     }
 

@@ -8,7 +8,7 @@ use raft::eraftpb::Message;
 use super::clock::{MS, SECOND};
 use super::machine::Process;
 use super::network::{MachineId, Place};
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::engine::{GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
@@ -26,7 +26,7 @@ impl World {
             format!("node {} -> node {peer}: begins to send the snapshot at {}", process.id, name.index)
         });
         match (file, there) {
-            (Ok(file), Some(there)) => self.schedule(at, Happening::Snapshot(place, there.machine, message, file)),
+            (Ok(file), Some(there)) => self.schedule(at, ScheduledEvent::Snapshot(place, there.machine, message, file)),
             // A newer snapshot has replaced the file, or the receiver is not connected.
             _ => self.schedule(at, sent(place, peer, name.group, false)),
         }
@@ -91,9 +91,9 @@ impl World {
 }
 
 /// The sender of a snapshot learns whether it has arrived.
-fn sent(place: Place, to: NodeId, group: GroupId, is_there: bool) -> Happening {
+fn sent(place: Place, to: NodeId, group: GroupId, is_there: bool) -> ScheduledEvent {
     let outcome = if is_there { Ok(()) } else { Err("it was lost".to_owned()) };
-    Happening::Arrival(place, Box::new(NetworkEvent::SnapshotSent { to, group, index: 0, outcome }))
+    ScheduledEvent::Arrival(place, Box::new(NetworkEvent::SnapshotSent { to, group, index: 0, outcome }))
 }
 
 /// Copies a snapshot file to another disk, without changes.

@@ -39,7 +39,7 @@ fn a_seed_decides_everything() {
         let (one, other) = (run(&plan, false), run(&plan, false));
         assert_eq!((one.trace, one.figures), (other.trace, other.figures), "seed {seed}");
         assert_eq!(one.violation, other.violation, "seed {seed}");
-        assert!(one.figures.happenings > 10_000, "seed {seed} is an idle world: {}", one.figures);
+        assert!(one.figures.events > 10_000, "seed {seed} is an idle world: {}", one.figures);
     }
 }
 

@@ -11,7 +11,7 @@ use super::clock::{Time, MS, SECOND};
 use super::machine::Process;
 use super::network::{arrived, ConnectionId, MachineId, Packet, Place, ACCEPTOR, DIALLER};
 use super::round::fingerprint;
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
 use crate::transport::handshake::check_ends;
@@ -74,7 +74,7 @@ impl World {
         match there {
             Some(target) if !self.wires.is_blocked(target, place.machine) => {
                 let at = self.now + self.way(place.machine, target);
-                self.schedule(at, Happening::Hello(place, target, hello));
+                self.schedule(at, ScheduledEvent::Hello(place, target, hello));
             }
             _ => self.redial(place, peer, SECOND),
         }
@@ -89,7 +89,7 @@ impl World {
         entry.pause = (2 * entry.pause).clamp(REDIAL_MIN, REDIAL_MAX);
         let pause = entry.pause as f64 * chance;
         let at = self.now + took + pause as Time;
-        self.schedule(at, Happening::Dial(place, peer));
+        self.schedule(at, ScheduledEvent::Dial(place, peer));
     }
 
     pub(super) fn hello(&mut self, from: Place, to: MachineId, hello: &Rc<Hello>) {
@@ -99,7 +99,7 @@ impl World {
         }
         let Some(process) = &self.machines[to].process else {
             if self.plan.notices_ends && !self.machines[to].faults.is_off {
-                self.schedule(self.now + MS, Happening::NotListening(from, peer, to));
+                self.schedule(self.now + MS, ScheduledEvent::NotListening(from, peer, to));
             }
             return self.redial(from, peer, MS);
         };
@@ -109,12 +109,12 @@ impl World {
         match admitted {
             Ok(false) => {
                 self.wake_soon(to);
-                self.schedule(self.now + RECORD_POLL, Happening::Hello(from, to, Rc::clone(hello)));
+                self.schedule(self.now + RECORD_POLL, ScheduledEvent::Hello(from, to, Rc::clone(hello)));
             }
             Ok(true) => {
                 let at = self.now + way;
                 let connection = self.wires.connect(self.now, [from, place], [Rc::clone(hello), ours], at);
-                self.schedule(at, Happening::Welcome(connection));
+                self.schedule(at, ScheduledEvent::Welcome(connection));
             }
             Err(refusal) => {
                 self.refused(id, hello.from, &refusal.reason);
@@ -122,7 +122,7 @@ impl World {
                 self.wake_soon(to);
                 let (code, reason) = (refusal.code, String::new());
                 let refused = NetworkEvent::Refused { peer: 0, by_us: false, dialled: true, code, reason };
-                self.schedule(self.now + way, Happening::Arrival(from, Box::new(refused)));
+                self.schedule(self.now + way, ScheduledEvent::Arrival(from, Box::new(refused)));
                 self.redial(from, peer, way);
             }
         }
@@ -159,7 +159,7 @@ impl World {
         let (me, admitted) = (process.id, check(process, &hellos[DIALLER], &hellos[ACCEPTOR]));
         match admitted {
             Ok(false) => {
-                self.schedule(self.now + RECORD_POLL, Happening::Welcome(id));
+                self.schedule(self.now + RECORD_POLL, ScheduledEvent::Welcome(id));
                 self.wake_soon(dialler.machine);
             }
             Ok(true) if self.with(dialler, |world, process| world.admit(process, id, DIALLER)) == Some(true) => {
@@ -167,7 +167,7 @@ impl World {
                 if let Some(connection) = self.wires.connections.get_mut(&id) {
                     connection.streams[DIALLER].last_arrival = at;
                 }
-                self.schedule(at, Happening::Confirm(id));
+                self.schedule(at, ScheduledEvent::Confirm(id));
                 self.wake_soon(dialler.machine);
             }
             // A newer start of the same peer is connected already, or this one is refused.
@@ -276,7 +276,7 @@ impl World {
         if end == DIALLER {
             let pauses = if has_lasted { 0..MS } else { REDIAL_MIN / 2..REDIAL_MIN };
             let (place, pause) = (process.place, self.rng.u64(pauses));
-            self.schedule(self.now + pause, Happening::Dial(place, peer));
+            self.schedule(self.now + pause, ScheduledEvent::Dial(place, peer));
         }
     }
 
@@ -295,7 +295,7 @@ impl World {
         // The other end notices only after all packets that were already sent have arrived.
         let sent = connection.streams[end].last_arrival;
         let takes = if self.wires.is_blocked(from, to) { self.rng.u64(SECOND..5 * SECOND) } else { self.way(from, to) };
-        self.schedule(sent.max(self.now + takes), Happening::Closed(id, 1 - end));
+        self.schedule(sent.max(self.now + takes), ScheduledEvent::Closed(id, 1 - end));
     }
 
     /// An end of a connection notices that the connection has ended.
@@ -342,7 +342,7 @@ impl World {
         stream.last_arrival = stream.last_arrival.max(self.now + way);
         stream.queue.push_back(packet);
         let at = stream.last_arrival;
-        self.schedule(at, Happening::Deliver(id, end));
+        self.schedule(at, ScheduledEvent::Deliver(id, end));
     }
 
     pub(super) fn deliver(&mut self, id: ConnectionId, sender: usize) {
@@ -381,7 +381,7 @@ impl World {
     /// Delivers packets that had arrived at a blocked link, if the link works again.
     pub(super) fn unstall(&mut self) {
         for (id, sender) in self.wires.take_stalled() {
-            self.schedule(self.now + MS, Happening::Deliver(id, sender));
+            self.schedule(self.now + MS, ScheduledEvent::Deliver(id, sender));
         }
     }
 
@@ -400,7 +400,7 @@ impl World {
     pub(super) fn fall_silent(&mut self, id: ConnectionId) {
         for end in [DIALLER, ACCEPTOR] {
             let at = self.now + self.rng.u64(SILENCE);
-            self.schedule(at, Happening::Silent(id, end));
+            self.schedule(at, ScheduledEvent::Silent(id, end));
         }
     }
 
@@ -423,7 +423,7 @@ impl World {
                 // One end may notice long before the other.
                 let most = if self.rng.bool() { 50 * MS } else { 2 * SECOND };
                 let at = self.now + self.rng.u64(0..most);
-                self.schedule(at, Happening::Closed(id, end));
+                self.schedule(at, ScheduledEvent::Closed(id, end));
             }
         }
     }
@@ -435,7 +435,7 @@ impl World {
         for id in (0..self.machines.len()).flat_map(|other| self.wires.between(machine, other)).collect::<Vec<_>>() {
             for end in [DIALLER, ACCEPTOR] {
                 let at = self.now + self.rng.u64(0..MS);
-                self.schedule(at, Happening::Closed(id, end));
+                self.schedule(at, ScheduledEvent::Closed(id, end));
             }
         }
     }

@@ -10,7 +10,7 @@ use super::event::{Ended, MachineEvent};
 use super::network::MachineId;
 use super::objects::{self, encode, kind, Key, ObjectAction, Operation};
 use super::plan::{Plan, Target, LAST_CALLS};
-use super::world::{Happening, World};
+use super::world::{ScheduledEvent, World};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::Token;
 use crate::port::{Proposal, Request};
@@ -122,7 +122,7 @@ impl World {
     pub(super) fn begin_workload(&mut self) {
         for client in 0..self.callers.workload.clients.len() {
             let at = self.rng.u64(0..2 * SECOND);
-            self.schedule(at, Happening::Client(client));
+            self.schedule(at, ScheduledEvent::Client(client));
         }
     }
 
@@ -133,11 +133,11 @@ impl World {
             return;
         }
         if !self.may_call(machine) {
-            return self.schedule(self.now + 100 * MS, Happening::Client(client));
+            return self.schedule(self.now + 100 * MS, ScheduledEvent::Client(client));
         }
         if let Some(gap) = self.plan.gap(self.now) {
             let pause = self.callers.workload.rng.u64(0..=2 * self.plan.think);
-            return self.schedule(gap.until + pause, Happening::Client(client));
+            return self.schedule(gap.until + pause, ScheduledEvent::Client(client));
         }
         let operation = self.callers.workload.clients[client].again.take();
         let operation = operation.unwrap_or_else(|| self.callers.workload.operation(self.now));
@@ -255,7 +255,7 @@ impl World {
         waiting.waits = false;
         waiting.again = again.then_some(operation);
         let pause = self.callers.workload.rng.u64(0..=2 * self.plan.think);
-        self.schedule(self.now + pause, Happening::Client(client));
+        self.schedule(self.now + pause, ScheduledEvent::Client(client));
     }
 
     /// A process has ended, and its pending calls with it.

@@ -12,7 +12,7 @@ use super::agenda::Agenda;
 use super::checkers::{Checkers, Violation};
 use super::clock::{Clock, Time, MS, SECOND};
 use super::disk::Disk;
-use super::event::{Ending, MachineEvent, Standing, Stopped};
+use super::event::{Ending, FinalState, MachineEvent, Stopped};
 use super::groups::GroupClients;
 use super::guest::Guest;
 use super::lockers::LockCalls;
@@ -35,7 +35,7 @@ use crate::transport::{self, Hello};
 
 /// Something that happens at its scheduled time.
 #[derive(Debug)]
-pub(super) enum Happening {
+pub(super) enum ScheduledEvent {
     /// A process runs a round.
     Round(MachineId),
     /// A process starts.
@@ -95,8 +95,8 @@ pub(super) enum Happening {
 /// Figures about a run. They show that it was not idle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RunFigures {
-    /// How many happenings took place.
-    pub happenings: u64,
+    /// How many events took place.
+    pub events: u64,
     /// Calls that clients made.
     pub calls: u64,
     /// Calls that were answered.
@@ -244,12 +244,12 @@ impl World {
             if scheduled.since != Since::Beginning {
                 continue;
             }
-            world.schedule(scheduled.at, Happening::Fault(number));
+            world.schedule(scheduled.at, ScheduledEvent::Fault(number));
             if let Fault::RollBack { copied, .. } | Fault::Clone { copied, .. } = scheduled.fault {
-                world.schedule(copied, Happening::Copy(number));
+                world.schedule(copied, ScheduledEvent::Copy(number));
             }
         }
-        world.schedule(HEALED, Happening::Heal);
+        world.schedule(HEALED, ScheduledEvent::Heal);
         world
     }
 
@@ -260,7 +260,7 @@ impl World {
                 break;
             }
             self.now = at;
-            self.figures.happenings += 1;
+            self.figures.events += 1;
             self.happen(what);
             if let Some(violation) = self.checkers.violation() {
                 return Err(violation);
@@ -278,60 +278,60 @@ impl World {
     }
 
     /// Until when a suspended process or a blocked event loop delays `what`.
-    fn delayed_until(&self, what: &Happening) -> Time {
+    fn delayed_until(&self, what: &ScheduledEvent) -> Time {
         let paused_until = |machine: MachineId| self.machines[machine].faults.paused_until;
         let end_paused_until = |id, end: usize| {
             let connection = self.wires.connections.get(id).filter(|connection| connection.open[end]);
             connection.map_or(0, |connection| paused_until(connection.ends[end].machine))
         };
         match what {
-            Happening::Turn(place) | Happening::Locks(place) => self.machines[place.machine].held_until(),
-            Happening::Written(place) | Happening::Dial(place, _) => paused_until(place.machine),
-            Happening::Hello(_, machine, _) => paused_until(*machine),
-            Happening::Welcome(connection) => end_paused_until(connection, DIALLER),
-            Happening::Confirm(connection) => end_paused_until(connection, ACCEPTOR),
+            ScheduledEvent::Turn(place) | ScheduledEvent::Locks(place) => self.machines[place.machine].held_until(),
+            ScheduledEvent::Written(place) | ScheduledEvent::Dial(place, _) => paused_until(place.machine),
+            ScheduledEvent::Hello(_, machine, _) => paused_until(*machine),
+            ScheduledEvent::Welcome(connection) => end_paused_until(connection, DIALLER),
+            ScheduledEvent::Confirm(connection) => end_paused_until(connection, ACCEPTOR),
             _ => 0,
         }
     }
 
-    fn happen(&mut self, what: Happening) {
+    fn happen(&mut self, what: ScheduledEvent) {
         let delayed_until = self.delayed_until(&what);
         if delayed_until > self.now {
             return self.schedule(delayed_until, what);
         }
         match what {
-            Happening::Round(machine) => self.round(machine),
-            Happening::Start(machine) => self.start(machine),
-            Happening::Written(place) => self.written(place),
-            Happening::Turn(place) => self.take_turn(place),
-            Happening::Client(client) => self.client(client),
-            Happening::Read(place) => self.read_commits(place),
-            Happening::Locks(place) => self.maintain_locks(place),
-            Happening::Remote(remote) => self.remote(remote),
-            Happening::Arrival(place, event) => self.occurs(place, *event),
-            Happening::Reply(remote, connection, reply) => self.reply_arrives(remote, connection, *reply),
-            Happening::Dial(place, peer) => self.dial(place, peer),
-            Happening::Hello(from, to, hello) => self.hello(from, to, &hello),
-            Happening::Welcome(connection) => self.welcome(connection),
-            Happening::NotListening(place, peer, there) => self.not_listening(place, peer, there),
-            Happening::Confirm(connection) => self.confirm(connection),
-            Happening::Deliver(connection, sender) => self.deliver(connection, sender),
-            Happening::Closed(connection, end) => self.close_end(connection, end),
-            Happening::Silent(connection, end) => self.silent(connection, end),
-            Happening::GroupClient(machine) => self.group_client(machine),
-            Happening::Fault(number) => self.begin_fault(number),
-            Happening::FaultEnds(number) => self.end_fault(number),
-            Happening::Captured(place, captured) => self.captured(place, &captured),
-            Happening::Snapshot(from, to, message, file) => self.snapshot_arrives(from, to, message, &file),
-            Happening::AskAgain(again) => self.ask_again(*again),
-            Happening::Recover(machine) => self.recover(machine),
-            Happening::Copy(number) => self.copy_disk(number),
-            Happening::Heal => self.heal(),
+            ScheduledEvent::Round(machine) => self.round(machine),
+            ScheduledEvent::Start(machine) => self.start(machine),
+            ScheduledEvent::Written(place) => self.written(place),
+            ScheduledEvent::Turn(place) => self.take_turn(place),
+            ScheduledEvent::Client(client) => self.client(client),
+            ScheduledEvent::Read(place) => self.read_commits(place),
+            ScheduledEvent::Locks(place) => self.maintain_locks(place),
+            ScheduledEvent::Remote(remote) => self.remote(remote),
+            ScheduledEvent::Arrival(place, event) => self.occurs(place, *event),
+            ScheduledEvent::Reply(remote, connection, reply) => self.reply_arrives(remote, connection, *reply),
+            ScheduledEvent::Dial(place, peer) => self.dial(place, peer),
+            ScheduledEvent::Hello(from, to, hello) => self.hello(from, to, &hello),
+            ScheduledEvent::Welcome(connection) => self.welcome(connection),
+            ScheduledEvent::NotListening(place, peer, there) => self.not_listening(place, peer, there),
+            ScheduledEvent::Confirm(connection) => self.confirm(connection),
+            ScheduledEvent::Deliver(connection, sender) => self.deliver(connection, sender),
+            ScheduledEvent::Closed(connection, end) => self.close_end(connection, end),
+            ScheduledEvent::Silent(connection, end) => self.silent(connection, end),
+            ScheduledEvent::GroupClient(machine) => self.group_client(machine),
+            ScheduledEvent::Fault(number) => self.begin_fault(number),
+            ScheduledEvent::FaultEnds(number) => self.end_fault(number),
+            ScheduledEvent::Captured(place, captured) => self.captured(place, &captured),
+            ScheduledEvent::Snapshot(from, to, message, file) => self.snapshot_arrives(from, to, message, &file),
+            ScheduledEvent::AskAgain(again) => self.ask_again(*again),
+            ScheduledEvent::Recover(machine) => self.recover(machine),
+            ScheduledEvent::Copy(number) => self.copy_disk(number),
+            ScheduledEvent::Heal => self.heal(),
         }
     }
 
     /// Schedules something.
-    pub(super) fn schedule(&mut self, at: Time, what: Happening) {
+    pub(super) fn schedule(&mut self, at: Time, what: ScheduledEvent) {
         self.agenda.add(at.max(self.now), what);
     }
 
@@ -341,7 +341,7 @@ impl World {
         for (number, scheduled) in self.plan.faults.clone().into_iter().enumerate() {
             let at = self.now + scheduled.at;
             if scheduled.since == Since::Stage(self.forming.stages) && at < HEALED {
-                self.schedule(at, Happening::Fault(number));
+                self.schedule(at, ScheduledEvent::Fault(number));
             }
         }
     }
@@ -356,7 +356,7 @@ impl World {
         let at = at.max(self.machines[machine].faults.paused_until).max(self.now);
         if at < self.machines[machine].round_at {
             self.machines[machine].round_at = at;
-            self.schedule(at, Happening::Round(machine));
+            self.schedule(at, ScheduledEvent::Round(machine));
         }
     }
 
@@ -369,7 +369,7 @@ impl World {
     /// Schedules the start of a process.
     pub(super) fn start_at(&mut self, machine: MachineId, at: Time) {
         self.machines[machine].starts_at = Some(at);
-        self.schedule(at, Happening::Start(machine));
+        self.schedule(at, ScheduledEvent::Start(machine));
     }
 
     /// Passes an event to the checkers.
@@ -412,7 +412,7 @@ impl World {
     /// The groups that lack a running majority. A member that was removed from the cluster counts as running, because
     /// it left its groups before its removal (rule G2). If all voters that the running replicas know have been removed,
     /// the group has moved to other members. Such a group is lost if it moved to a member that does not run.
-    fn lost_groups(&self, newest: &Newest, healthy: &[(MachineId, Option<Standing>)]) -> BTreeSet<GroupId> {
+    fn lost_groups(&self, newest: &Newest, healthy: &[(MachineId, Option<FinalState>)]) -> BTreeSet<GroupId> {
         let counts = |id| self.is_healthy(id) || !newest.membership.members.contains_key(&id);
         let applied = |found: &Option<(u64, ConfState)>| found.as_ref().map(|(applied, _)| *applied);
         let mut replicas = BTreeMap::new();
@@ -449,15 +449,15 @@ impl World {
                 let status = process.node.replica.engine.status();
                 let (application, sessions) =
                     (process.application.applied, process.node.replica.engine.sizes().clients);
-                Standing { leader: status.leader, engine: status.applied, application, sessions }
+                FinalState { leader: status.leader, engine: status.applied, application, sessions }
             });
             (machine, state)
         });
         let healthy = healthy.collect::<Vec<_>>();
         let groups = healthy.iter().filter_map(|(machine, _)| {
             let process = self.machines[*machine].process.as_ref()?;
-            let standings = process.groups.applications.iter().map(|(group, it)| (*group, it.standing()));
-            Some((*machine, standings.collect()))
+            let final_states = process.groups.applications.iter().map(|(group, it)| (*group, it.final_state()));
+            Some((*machine, final_states.collect()))
         });
         let groups = groups.collect();
         let recovers = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.forming.may_never_form;

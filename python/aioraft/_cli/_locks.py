@@ -103,16 +103,16 @@ def _default_note(program: str) -> str:
 def _run_holding(kind: str, arguments: argparse.Namespace) -> int:
     need("msgspec")
     config = Config(tls=tls_of(arguments), release_locks_on_exit=False)  # the command can outlive this process
-    under = Under(arguments.argv, arguments.ttl * _GRACE_OF_TTL)  # it forks: there must be no other threads yet
+    child = LockedCommand(arguments.argv, arguments.ttl * _GRACE_OF_TTL)  # it forks: there must be no other threads yet
     try:
-        return asyncio.run(_hold(kind, arguments, config, under))
+        return asyncio.run(_hold(kind, arguments, config, child))
     finally:
-        under.close()
+        child.close()
 
 
-async def _hold(kind: str, arguments: argparse.Namespace, config: Config, under: Under) -> int:
-    with _signals(under) as stopped:
-        working = asyncio.create_task(_work(kind, arguments, config, under))
+async def _hold(kind: str, arguments: argparse.Namespace, config: Config, child: LockedCommand) -> int:
+    with _signals(child) as stopped:
+        working = asyncio.create_task(_work(kind, arguments, config, child))
         await asyncio.wait([working, stopped], return_when=asyncio.FIRST_COMPLETED)
         if not working.done():
             working.cancel()
@@ -132,7 +132,7 @@ async def _hold(kind: str, arguments: argparse.Namespace, config: Config, under:
 
 
 @contextlib.contextmanager
-def _signals(under: Under) -> Generator[asyncio.Future[int]]:
+def _signals(child: LockedCommand) -> Generator[asyncio.Future[int]]:
     """Pass signals on to the command. If one arrives before the command has begun, the future is resolved with its
     number.
     """
@@ -140,9 +140,9 @@ def _signals(under: Under) -> Generator[asyncio.Future[int]]:
     stopped: asyncio.Future[int] = loop.create_future()
 
     def take(number: signal.Signals) -> None:
-        if under.has_begun:
-            under.is_stopping |= number != signal.SIGHUP  # SIGHUP often means "reload"
-            under.send(number, from_terminal=number == signal.SIGINT)
+        if child.has_begun:
+            child.is_stopping |= number != signal.SIGHUP  # SIGHUP often means "reload"
+            child.send(number, from_terminal=number == signal.SIGINT)
         elif not stopped.done():
             stopped.set_result(number)
 
@@ -159,7 +159,7 @@ def _signals(under: Under) -> Generator[asyncio.Future[int]]:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # asyncio has restored Python's own handler
 
 
-async def _work(kind: str, arguments: argparse.Namespace, config: Config, under: Under) -> int:
+async def _work(kind: str, arguments: argparse.Namespace, config: Config, child: LockedCommand) -> int:
     async with connected(arguments, config) as client:
         # `Lock` serves for elections, too: an election is a lock of another kind, whose holder others can watch.
         lock = Lock(
@@ -172,12 +172,12 @@ async def _work(kind: str, arguments: argparse.Namespace, config: Config, under:
             note=_default_note(arguments.argv[0]) if arguments.note is None else arguments.note,
         )
         async with lock as grant:
-            under.begin({"AIORAFT_LOCK": arguments.name, "AIORAFT_TOKEN": str(grant.token)})
+            child.begin({"AIORAFT_LOCK": arguments.name, "AIORAFT_TOKEN": str(grant.token)})
             try:
-                status = await under.wait()
-                await under.end_rest(arguments.ttl)
+                status = await child.wait()
+                await child.end_rest(arguments.ttl)
             except asyncio.CancelledError:
-                await under.end()
+                await child.end()
                 raise
             return status
 
@@ -204,7 +204,7 @@ def _command(name: str, kind: str, summary: str, description: str) -> Subcommand
 _NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # as shells have them
 
 
-class Under:
+class LockedCommand:
     """Runs `command` under a lock. The child process is forked at once, and executes `command` when `begin` is
     called. The child is ended if this process ends first.
 

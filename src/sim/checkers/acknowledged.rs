@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::sim::event::{Ended, Ending, MachineEvent};
 use crate::sim::network::MachineId;
 use crate::sim::objects::decode;
@@ -23,8 +23,8 @@ impl Checker for Acknowledged {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
-        let machine = scene.machine;
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+        let machine = context.machine;
         match event {
             // The state that an application starts with, or restores from a snapshot, is compared by another checker
             // (`digests`).
@@ -60,7 +60,7 @@ impl Checker for Acknowledged {
     fn end(&mut self, ending: &Ending) -> Verdict {
         let Some((index, call)) = self.answered.last_key_value().filter(|_| ending.recovers) else { return Ok(()) };
         // Another checker (`recovery`) requires that all nodes get that far.
-        let furthest = ending.healthy.iter().filter_map(|(_, standing)| *standing).map(|it| it.application).max();
+        let furthest = ending.healthy.iter().filter_map(|(_, final_state)| *final_state).map(|it| it.application).max();
         match furthest.filter(|furthest| furthest < index) {
             Some(furthest) => Err(format!("call {call} was answered at {index}, and all end at {furthest} or before")),
             None => Ok(()),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Scene, Verdict};
+use super::{Checker, EventContext, Verdict};
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
@@ -14,24 +14,24 @@ pub struct AppendOnly {
 }
 
 impl Checker for AppendOnly {
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Leads { term } => {
-                self.leads.insert(scene.machine, *term);
+                self.leads.insert(context.machine, *term);
             }
             MachineEvent::Stopped { .. } => {
-                self.leads.remove(&scene.machine);
+                self.leads.remove(&context.machine);
             }
             MachineEvent::Started { .. } => {
-                self.leads.remove(&scene.machine);
-                self.last.insert(scene.machine, scene.logs.last(scene.machine));
+                self.leads.remove(&context.machine);
+                self.last.insert(context.machine, context.logs.last(context.machine));
             }
             MachineEvent::Installed { .. } => {
-                self.last.insert(scene.machine, scene.logs.last(scene.machine));
+                self.last.insert(context.machine, context.logs.last(context.machine));
             }
             MachineEvent::Appended { term, entries } => {
-                let before = self.last.insert(scene.machine, scene.logs.last(scene.machine)).unwrap_or(0);
-                if let Some(term) = term.filter(|term| self.leads.get(&scene.machine) == Some(term)) {
+                let before = self.last.insert(context.machine, context.logs.last(context.machine)).unwrap_or(0);
+                if let Some(term) = term.filter(|term| self.leads.get(&context.machine) == Some(term)) {
                     let first = entries.first().map_or(0, |entry| entry.index);
                     if first <= before {
                         return Err(format!(

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Scene, Verdict};
+use super::{Checker, EventContext, Verdict};
 use crate::engine::membership::Change;
 use crate::engine::NodeId;
 use crate::sim::clock::{Time, SECOND};
@@ -24,7 +24,7 @@ pub struct Awaits {
 }
 
 impl Awaits {
-    fn ended(&mut self, scene: &Scene, call: u64, is_lost: bool) -> Verdict {
+    fn ended(&mut self, context: &EventContext, call: u64, is_lost: bool) -> Verdict {
         let Some((machine, deadline)) = self.open.remove(&call) else {
             return Err(format!("call {call} ended twice"));
         };
@@ -33,8 +33,8 @@ impl Awaits {
         }
         let ran_again = self.ran_again.get(&machine).copied().unwrap_or(0);
         let due = deadline.unwrap_or(Time::MAX).max(ran_again).saturating_add(GRACE);
-        if !is_lost && due < scene.now {
-            return Err(format!("call {call} ended {} s after its deadline", (scene.now - due + GRACE) / SECOND));
+        if !is_lost && due < context.now {
+            return Err(format!("call {call} ended {} s after its deadline", (context.now - due + GRACE) / SECOND));
         }
         Ok(())
     }
@@ -45,30 +45,32 @@ impl Checker for Awaits {
         true
     }
 
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Started { .. } => {
-                self.closed.insert(scene.machine, false);
+                self.closed.insert(context.machine, false);
             }
             MachineEvent::Stopped { why } => {
-                self.closed.insert(scene.machine, **why == Stopped::Closed);
+                self.closed.insert(context.machine, **why == Stopped::Closed);
             }
             MachineEvent::WasHeldUp => {
-                self.ran_again.insert(scene.machine, scene.now);
+                self.ran_again.insert(context.machine, context.now);
             }
             MachineEvent::Called { call, deadline, .. } | MachineEvent::CalledForLeader { call, deadline } => {
-                self.open.insert(*call, (scene.machine, *deadline));
+                self.open.insert(*call, (context.machine, *deadline));
             }
             MachineEvent::CalledForChange { call, deadline, changes } => {
-                self.open.insert(*call, (scene.machine, *deadline));
+                self.open.insert(*call, (context.machine, *deadline));
                 self.removals.extend(changes.iter().filter_map(|change| match change {
                     Change::Remove(id) => Some((*call, *id)),
                     _ => None,
                 }));
             }
-            MachineEvent::ChangeCallEnded { call, how } => return self.ended(scene, *call, **how == ChangeEnded::Lost),
-            MachineEvent::CallEnded { call, how } => return self.ended(scene, *call, *how == Ended::Lost),
-            MachineEvent::LeaderCallEnded { call, is_lost } => return self.ended(scene, *call, *is_lost),
+            MachineEvent::ChangeCallEnded { call, how } => {
+                return self.ended(context, *call, **how == ChangeEnded::Lost)
+            }
+            MachineEvent::CallEnded { call, how } => return self.ended(context, *call, *how == Ended::Lost),
+            MachineEvent::LeaderCallEnded { call, is_lost } => return self.ended(context, *call, *is_lost),
             _ => {}
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Scene, Verdict};
+use super::{Checker, EventContext, Verdict};
 use crate::node::Tuning;
 use crate::sim::clock::{Time, SECOND};
 use crate::sim::event::{Ending, MachineEvent};
@@ -63,20 +63,21 @@ impl Checker for Bounds {
 
     /// At the end all clients are gone, whether they closed their sessions or not: no session may be left.
     fn end(&mut self, ending: &Ending) -> Verdict {
-        for (machine, standing) in ending.healthy.iter().filter(|_| ending.recovers) {
-            if let Some(sessions) = standing.map(|standing| standing.sessions).filter(|sessions| *sessions > 0) {
+        for (machine, final_state) in ending.healthy.iter().filter(|_| ending.recovers) {
+            if let Some(sessions) = final_state.map(|final_state| final_state.sessions).filter(|sessions| *sessions > 0)
+            {
                 return Err(format!("machine {machine} keeps {sessions} sessions of clients that are gone"));
             }
         }
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         if matches!(event, MachineEvent::Started { .. } | MachineEvent::WasHeldUp | MachineEvent::LinkSlows) {
-            self.long_since.remove(&scene.machine);
+            self.long_since.remove(&context.machine);
         }
         let MachineEvent::Held { sizes, open_calls } = event else { return Ok(()) };
-        let span = self.spans.entry(scene.machine).or_default();
+        let span = self.spans.entry(context.machine).or_default();
         *span = sizes.span.max(*span);
         if sizes.session_words > *span / 64 + WORDS_SPARE {
             return Err(format!("its session's bitmap has {} words for {span} sequence numbers", sizes.session_words));
@@ -84,12 +85,14 @@ impl Checker for Bounds {
         if sizes.proposals > *open_calls {
             return Err(format!("it holds {} proposals, and {open_calls} calls are open", sizes.proposals));
         }
-        let grows = self.kept.insert(scene.machine, sizes.kept_entries).is_some_and(|kept| kept < sizes.kept_entries);
+        let grows = self.kept.insert(context.machine, sizes.kept_entries).is_some_and(|kept| kept < sizes.kept_entries);
         // A log may grow by the size of the last snapshot before the next snapshot is taken, which may fail once.
         let allowed = self.kept_entries.saturating_add(2 * sizes.snapshot_bytes / COMMAND_BYTES_MIN);
         if sizes.kept_entries <= allowed {
-            self.long_since.remove(&scene.machine);
-        } else if grows && scene.now - *self.long_since.entry(scene.machine).or_insert(scene.now) > COMPACTED_WITHIN {
+            self.long_since.remove(&context.machine);
+        } else if grows
+            && context.now - *self.long_since.entry(context.machine).or_insert(context.now) > COMPACTED_WITHIN
+        {
             let kept = sizes.kept_entries;
             return Err(format!("its log holds {kept} entries that are applied, and {allowed} would do"));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::sim::event::MachineEvent;
 use crate::sim::trace::hash_of;
 
@@ -18,19 +18,19 @@ impl Checker for Commits {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Started { application: index, .. } | MachineEvent::Restored { index } => {
-                self.through.insert(scene.machine, *index);
+                self.through.insert(context.machine, *index);
             }
             MachineEvent::Applied { applied } => {
                 self.applied.insert(applied.index, hash_of(applied.command.as_bytes()));
             }
             MachineEvent::Reached { through } => {
-                self.through.insert(scene.machine, *through);
+                self.through.insert(context.machine, *through);
             }
             MachineEvent::Commits { after, through, entries } => {
-                let reached = self.through.get(&scene.machine).copied().unwrap_or(0);
+                let reached = self.through.get(&context.machine).copied().unwrap_or(0);
                 if through > after && *through > reached {
                     return Err(format!("it read through {through}, and has applied through {reached}"));
                 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::sim::event::MachineEvent;
 
 #[derive(Default)]
@@ -20,19 +20,19 @@ impl Checker for Completeness {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Reached { through } => {
-                let Some(link) = scene.logs.at(scene.machine, *through) else { return Ok(()) };
+                let Some(link) = context.logs.at(context.machine, *through) else { return Ok(()) };
                 if self.committed.is_none_or(|(index, ..)| index < *through) {
                     self.committed = Some((*through, link.term, link.chain));
                 }
             }
-            MachineEvent::Leads { term } if self.leaders.insert(*term, scene.machine).is_none() => {
+            MachineEvent::Leads { term } if self.leaders.insert(*term, context.machine).is_none() => {
                 let Some((index, committed_term, chain)) = self.committed else { return Ok(()) };
-                let has = scene.logs.at(scene.machine, index).map(|link| link.chain);
+                let has = context.logs.at(context.machine, index).map(|link| link.chain);
                 // The leader may have compacted this entry: then its snapshot contains it.
-                let is_behind = index < scene.logs.first(scene.machine);
+                let is_behind = index < context.logs.first(context.machine);
                 if committed_term < *term && !is_behind && has != Some(chain) {
                     return Err(format!("leader in term {term}, it lacks what was committed through {index}"));
                 }

@@ -1,7 +1,7 @@
 //! A leader that runs and is soon reachable again is not deposed (`transport::peer::ended`): broken connections,
 //! proxies that close connections, and short pauses of the leader cause no election.
 
-use super::{Checker, Scene, Verdict};
+use super::{Checker, EventContext, Verdict};
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 use crate::sim::plan::{Plan, LED_FROM};
@@ -20,10 +20,10 @@ impl Deposed {
 }
 
 impl Checker for Deposed {
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         let MachineEvent::Leads { term } = event else { return Ok(()) };
-        match self.leader.replace((scene.machine, *term)) {
-            Some((leader, before)) if before < *term && self.keeps_leader && scene.now >= LED_FROM => {
+        match self.leader.replace((context.machine, *term)) {
+            Some((leader, before)) if before < *term && self.keeps_leader && context.now >= LED_FROM => {
                 Err(format!("it leads in term {term}, but no fault has deposed machine {leader} of term {before}"))
             }
             _ => Ok(()),

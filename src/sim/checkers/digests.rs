@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::engine::BOOTSTRAP;
 use crate::sim::event::MachineEvent;
 
@@ -19,7 +19,7 @@ impl Checker for Digests {
         Ok(())
     }
 
-    fn see(&mut self, _: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
         let (digests, applied, digest, of) = match event {
             // Before a node has applied anything, its members are those that it was started with, so nodes may differ.
             MachineEvent::Digest { applied, .. } if *applied <= BOOTSTRAP.0 => return Ok(()),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
@@ -17,10 +17,10 @@ impl Checker for Election {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         let MachineEvent::Leads { term } = event else { return Ok(()) };
-        let leader = *self.0.entry(*term).or_insert(scene.machine);
-        if leader != scene.machine {
+        let leader = *self.0.entry(*term).or_insert(context.machine);
+        if leader != context.machine {
             return Err(format!("it leads in term {term}, and so did machine {leader}"));
         }
         Ok(())

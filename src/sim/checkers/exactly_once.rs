@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::sim::event::{Ended, MachineEvent};
 use crate::sim::objects::decode;
 
@@ -18,7 +18,7 @@ impl Checker for ExactlyOnce {
         Ok(())
     }
 
-    fn see(&mut self, _: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Applied { applied } => {
                 let Some((call, _)) = decode(applied.command.payload()) else {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Scene, Verdict};
+use super::{Checker, EventContext, Verdict};
 use crate::engine::NodeId;
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
@@ -15,13 +15,13 @@ pub struct Followers {
 }
 
 impl Checker for Followers {
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         if matches!(event, MachineEvent::Started { .. }) {
-            self.matched.retain(|(machine, _), _| *machine != scene.machine);
+            self.matched.retain(|(machine, _), _| *machine != context.machine);
         }
         let MachineEvent::Follow { term, last, peers } = event else { return Ok(()) };
         for peer in *peers {
-            let before = self.matched.insert((scene.machine, peer.id), (*term, peer.matched));
+            let before = self.matched.insert((context.machine, peer.id), (*term, peer.matched));
             let before = before.filter(|(in_term, _)| in_term == term).map_or(0, |(_, matched)| matched);
             if peer.matched < before || peer.matched > *last {
                 return Err(format!(

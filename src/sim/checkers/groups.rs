@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::engine::GroupId;
 use crate::sim::clock::SECOND;
 use crate::sim::event::{Ended, Ending, MachineEvent};
@@ -52,8 +52,8 @@ impl GroupsChecker {
 }
 
 impl Checker for GroupsChecker {
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
-        let is_late = scene.now > HEALED + 5 * SECOND;
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+        let is_late = context.now > HEALED + 5 * SECOND;
         match event {
             MachineEvent::GroupRemoval { group } => {
                 self.removed.insert(*group);
@@ -108,15 +108,19 @@ impl Checker for GroupsChecker {
         if let Some((group, (calls, _))) = silent {
             return Err(format!("none of {calls} late calls to group {group} was answered"));
         }
-        let mut standings = BTreeMap::<_, Vec<_>>::new();
+        let mut final_states = BTreeMap::<_, Vec<_>>::new();
         for (machine, groups) in &ending.groups {
-            groups.iter().for_each(|(group, standing)| standings.entry(group).or_default().push((machine, standing)));
+            groups
+                .iter()
+                .for_each(|(group, final_state)| final_states.entry(group).or_default().push((machine, final_state)));
         }
-        for (group, standings) in standings.into_iter().filter(|(group, _)| !ending.lost.contains(group)) {
-            let is_one = standings.windows(2).all(|pair| pair[0].1 == pair[1].1);
-            if !is_one || standings.len() != ending.replicas {
+        for (group, final_states) in final_states.into_iter().filter(|(group, _)| !ending.lost.contains(group)) {
+            let is_one = final_states.windows(2).all(|pair| pair[0].1 == pair[1].1);
+            if !is_one || final_states.len() != ending.replicas {
                 let replicas = ending.replicas;
-                return Err(format!("group {group} ends with {standings:?}, and is to have {replicas} equal replicas"));
+                return Err(format!(
+                    "group {group} ends with {final_states:?}, and is to have {replicas} equal replicas"
+                ));
             }
         }
         Ok(())

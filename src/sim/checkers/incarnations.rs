@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::engine::membership::Retired;
 use crate::engine::BOOTSTRAP;
 use crate::sim::event::{ChangeEnded, Ended, MachineEvent, Stopped};
@@ -23,9 +23,9 @@ pub struct Incarnations {
 }
 
 impl Incarnations {
-    fn stopped(&self, scene: &Scene, why: &Stopped) -> Verdict {
+    fn stopped(&self, context: &EventContext, why: &Stopped) -> Verdict {
         match why {
-            Stopped::Removed(id) if scene.is_outside && self.known.contains(&scene.machine) => {
+            Stopped::Removed(id) if context.is_outside && self.known.contains(&context.machine) => {
                 match self.removed.contains(*id) {
                     true => Ok(()),
                     false => Err(format!("node {id} stopped as removed: the cluster was recovered without it")),
@@ -37,34 +37,34 @@ impl Incarnations {
 }
 
 impl Checker for Incarnations {
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Started { begin, log, .. } => {
-                self.known.remove(&scene.machine);
+                self.known.remove(&context.machine);
                 // An empty log: this is a new disk, after the node has left the cluster or lost its disk.
                 let is_new = *begin <= BOOTSTRAP && log.is_empty();
-                self.from.take_if(|(machine, _)| is_new && *machine == scene.machine && !scene.is_outside);
-                let recovered = self.from.filter(|(machine, _)| *machine == scene.machine && !scene.is_outside);
+                self.from.take_if(|(machine, _)| is_new && *machine == context.machine && !context.is_outside);
+                let recovered = self.from.filter(|(machine, _)| *machine == context.machine && !context.is_outside);
                 let Some((_, (last, chain))) =
-                    recovered.filter(|(_, (last, _))| *last >= scene.logs.first(scene.machine))
+                    recovered.filter(|(_, (last, _))| *last >= context.logs.first(context.machine))
                 else {
                     return Ok(());
                 };
-                if scene.logs.at(scene.machine, last).map(|link| link.chain) != Some(chain) {
+                if context.logs.at(context.machine, last).map(|link| link.chain) != Some(chain) {
                     return Err(format!("recovered, it does not hold what its log held through {last}"));
                 }
             }
-            MachineEvent::Members(standpoint) => {
-                let knows_itself = standpoint.membership.members.contains_key(&standpoint.id);
+            MachineEvent::Members(view) => {
+                let knows_itself = view.membership.members.contains_key(&view.id);
                 if knows_itself {
-                    self.known.insert(scene.machine)
+                    self.known.insert(context.machine)
                 } else {
-                    self.known.remove(&scene.machine)
+                    self.known.remove(&context.machine)
                 };
             }
             // A node that is not a member yet had no part in the old cluster, and may still join the recovered one.
             MachineEvent::Called { call, .. } | MachineEvent::CalledForChange { call, .. }
-                if scene.is_outside && self.known.contains(&scene.machine) =>
+                if context.is_outside && self.known.contains(&context.machine) =>
             {
                 self.vain.insert(*call);
             }
@@ -74,7 +74,7 @@ impl Checker for Incarnations {
             {
                 return Err(format!("call {call} is answered by a node that the cluster was recovered without"));
             }
-            MachineEvent::Stopped { why } => return self.stopped(scene, why),
+            MachineEvent::Stopped { why } => return self.stopped(context, why),
             _ => {}
         }
         Ok(())

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::linearizable::{check, HistoryCall};
-use super::{Checker, Judged, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Judged, Kept, Verdict};
 use crate::sim::clock::Time;
 use crate::sim::event::{Ended, Ending, MachineEvent};
 use crate::sim::objects::{kind, Key, ObjectAction, Operation};
@@ -44,10 +44,10 @@ impl Linearizability {
 }
 
 impl Checker for Linearizability {
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Called { call, operation, .. } if operation.key >= self.fresh_keys => {
-                self.open.insert(*call, (*operation, scene.now));
+                self.open.insert(*call, (*operation, context.now));
             }
             MachineEvent::CallEnded { call, how } => {
                 let Some((operation, called)) = self.open.remove(call) else { return Ok(()) };
@@ -55,7 +55,7 @@ impl Checker for Linearizability {
                 let action = operation.action;
                 match how {
                     Ended::Answered { answer, .. } => {
-                        history.push(HistoryCall { called, ended: Some(scene.now), action, answer: Some(*answer) });
+                        history.push(HistoryCall { called, ended: Some(context.now), action, answer: Some(*answer) });
                     }
                     // A call without effect cannot contradict the others.
                     Ended::NotCommitted => {}

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::sim::clock::{Time, SECOND};
 use crate::sim::event::{Ending, MachineEvent};
 use crate::sim::network::{MachineId, REMOTES};
@@ -34,8 +34,8 @@ impl Name {
 }
 
 impl Checker for LocksChecker {
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
-        let (machine, now) = (scene.machine, scene.now);
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+        let (machine, now) = (context.machine, context.now);
         match event {
             MachineEvent::Stopped { .. } => self.names.values_mut().for_each(|name| name.leaves(machine)),
             MachineEvent::WantsLock { name } => {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::Entry;
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
@@ -27,10 +27,10 @@ struct Seen {
 pub struct Matching(BTreeMap<(u64, u64), Seen>);
 
 impl Matching {
-    fn compare(&mut self, scene: &Scene, entries: &[Entry]) -> Verdict {
+    fn compare(&mut self, context: &EventContext, entries: &[Entry]) -> Verdict {
         for entry in entries {
-            let Some(link) = scene.logs.at(scene.machine, entry.index) else { continue };
-            let by = scene.machine;
+            let Some(link) = context.logs.at(context.machine, entry.index) else { continue };
+            let by = context.machine;
             let new = Seen { chain: link.chain, by, is_shared: false };
             let seen = self.0.entry((entry.index, entry.term)).or_insert(new);
             seen.is_shared |= seen.by != by;
@@ -51,7 +51,7 @@ impl Checker for Matching {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Started { log, .. } => {
                 // The log on a disk has no gaps.
@@ -59,21 +59,21 @@ impl Checker for Matching {
                 if let Some(pair) = gap {
                     return Err(format!("entry {} follows entry {} on the disk", pair[1].index, pair[0].index));
                 }
-                let machine = scene.machine;
+                let machine = context.machine;
                 self.0.retain(|(index, term), seen| {
-                    let is_lost = || scene.logs.at(machine, *index).is_none_or(|link| link.term != *term);
+                    let is_lost = || context.logs.at(machine, *index).is_none_or(|link| link.term != *term);
                     seen.by != machine || seen.is_shared || !is_lost()
                 });
-                self.compare(scene, log)
+                self.compare(context, log)
             }
             MachineEvent::Appended { entries, .. } => {
                 let first = entries.first().map_or(0, |entry| entry.index);
-                let expected = scene.logs.last(scene.machine);
+                let expected = context.logs.last(context.machine);
                 let last = entries.last().map_or(0, |entry| entry.index);
                 if last != expected {
                     return Err(format!("entries {first} to {last} do not follow its log"));
                 }
-                self.compare(scene, entries)
+                self.compare(context, entries)
             }
             _ => Ok(()),
         }

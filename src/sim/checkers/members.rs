@@ -5,14 +5,14 @@ mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::model::{Became, EntryEffect, Model, ModelMembers};
-use super::{Checker, Kept, Scene, Verdict};
+use self::model::{EntryEffect, EntryOutcome, Model, ModelMembers};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::engine::formation::Identity;
 use crate::engine::membership::{Change, Membership};
 use crate::engine::{NodeId, BOOTSTRAP};
 use crate::node::initiative::NAME;
 use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{ChangeEnded, Ending, MachineEvent, Standpoint, Stopped};
+use crate::sim::event::{ChangeEnded, Ending, MachineEvent, NodeView, Stopped};
 use crate::sim::plan::END;
 
 /// The time within which a joint configuration must be left.
@@ -32,7 +32,7 @@ pub struct MembersChecker {
     /// The indexes of commands that may be applied.
     counts: BTreeSet<u64>,
     /// What became of the membership changes in the log, by index.
-    became: BTreeMap<u64, (Vec<Change>, Became)>,
+    outcomes: BTreeMap<u64, (Vec<Change>, EntryOutcome)>,
     /// For each call whose change the model did not refuse: the index of its entry. A call is listed only if its number
     /// is in the entry's metadata (`mark_of`).
     stands: BTreeMap<u64, u64>,
@@ -47,8 +47,8 @@ pub struct MembersChecker {
 }
 
 impl MembersChecker {
-    fn follow(&mut self, scene: &Scene, standpoint: &Standpoint) -> Verdict {
-        let Standpoint { cursors, conf, membership, .. } = *standpoint;
+    fn follow(&mut self, context: &EventContext, view: &NodeView) -> Verdict {
+        let NodeView { cursors, conf, membership, .. } = *view;
         if self.states.is_empty() {
             if membership.version > BOOTSTRAP.0 {
                 return Err(format!("the members have changed by entry {} already", membership.version));
@@ -59,14 +59,14 @@ impl MembersChecker {
         }
         while self.through < cursors.applied {
             let index = self.through + 1;
-            let Some(link) = scene.logs.at(scene.machine, index) else {
+            let Some(link) = context.logs.at(context.machine, index) else {
                 return Err(format!("entry {index} is before this log's start, and in no other log"));
             };
             self.through = index;
             let Some(effect) = self.effects.remove(&(index, link.term)) else {
                 return Err(format!("entry {index} of term {} is applied, and no machine has appended it", link.term));
             };
-            self.commit(scene, index, effect)?;
+            self.commit(context, index, effect)?;
             self.effects = self.effects.split_off(&(index, u64::MAX));
         }
         let state = self.states.range(..=cursors.applied).next_back().map(|(_, state)| state);
@@ -77,19 +77,19 @@ impl MembersChecker {
         self.look_at_identities(membership)
     }
 
-    fn commit(&mut self, scene: &Scene, index: u64, effect: EntryEffect) -> Verdict {
+    fn commit(&mut self, context: &EventContext, index: u64, effect: EntryEffect) -> Verdict {
         let was_joint = self.model.state.is_joint();
-        let became = self.model.apply(index, &effect);
+        let outcome = self.model.apply(index, &effect);
         if self.model.state.version == index {
             self.states.insert(index, self.model.state.clone());
         }
         if self.model.state.is_joint() && !was_joint {
-            self.joint_since = scene.now;
+            self.joint_since = context.now;
         }
         match effect {
-            EntryEffect::Command(_) if became == Became::Took => drop(self.counts.insert(index)),
-            EntryEffect::Changes(_, Some(changes), _) if became != Became::Nothing => {
-                if let Some(call) = mark_of(&changes).filter(|_| became != Became::Refused) {
+            EntryEffect::Command(_) if outcome == EntryOutcome::Took => drop(self.counts.insert(index)),
+            EntryEffect::Changes(_, Some(changes), _) if outcome != EntryOutcome::Nothing => {
+                if let Some(call) = mark_of(&changes).filter(|_| outcome != EntryOutcome::Refused) {
                     if self.refused.contains(&call) {
                         return Err(format!("call {call} was refused, and takes effect at {index}"));
                     }
@@ -97,7 +97,7 @@ impl MembersChecker {
                         return Err(format!("call {call} takes effect at {before} and at {index}"));
                     }
                 }
-                self.became.insert(index, (changes, became));
+                self.outcomes.insert(index, (changes, outcome));
             }
             _ => {}
         }
@@ -122,11 +122,11 @@ impl MembersChecker {
         let Some(asked) = self.calls.remove(&call) else { return Ok(()) };
         match how {
             ChangeEnded::Done { index, ids } => {
-                let Some((changes, became)) = self.became.get(index) else {
+                let Some((changes, outcome)) = self.outcomes.get(index) else {
                     return Err(format!("call {call} reports entry {index}, which is no change"));
                 };
-                if *changes != asked || *became == Became::Refused || ids.len() != asked.len() {
-                    return Err(format!("call {call} is done at {index}, where {changes:?} was {became:?}"));
+                if *changes != asked || *outcome == EntryOutcome::Refused || ids.len() != asked.len() {
+                    return Err(format!("call {call} is done at {index}, where {changes:?} was {outcome:?}"));
                 }
                 if self.model.state.is_joint() && self.model.state.version == *index {
                     return Err(format!("call {call} is done while the configuration of {index} is still joint"));
@@ -176,7 +176,7 @@ impl Checker for MembersChecker {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Started { log: entries, .. } | MachineEvent::Appended { entries, .. } => {
                 for entry in entries.iter().filter(|entry| entry.index > self.through) {
@@ -185,7 +185,7 @@ impl Checker for MembersChecker {
                     self.effects.insert((entry.index, entry.term), EntryEffect::of(entry));
                 }
             }
-            MachineEvent::Members(standpoint) => return self.follow(scene, standpoint),
+            MachineEvent::Members(view) => return self.follow(context, view),
             MachineEvent::Applied { applied }
                 if applied.index <= self.through && !self.counts.contains(&applied.index) =>
             {
@@ -211,7 +211,7 @@ impl Checker for MembersChecker {
             return Err(format!("node {id} stopped as removed, and was not"));
         }
         for (call, index) in &self.without_result {
-            let stands = self.became.range(..=index).any(|(_, (changes, _))| mark_of(changes) == Some(*call));
+            let stands = self.outcomes.range(..=index).any(|(_, (changes, _))| mark_of(changes) == Some(*call));
             let is_marked = self.stands.contains_key(call);
             if is_marked && !stands {
                 return Err(format!("call {call} was reported as done, but is not in effect at {index}"));

@@ -74,7 +74,7 @@ impl std::fmt::Display for Violation {
 }
 
 /// When and on which machine an event happened, and the logs of all machines at that time.
-struct Scene<'a> {
+struct EventContext<'a> {
     now: Time,
     machine: MachineId,
     logs: &'a Logs,
@@ -135,7 +135,7 @@ pub struct Judged {
 
 trait Checker {
     /// Checks an event.
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict;
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict;
 
     /// The cluster was recovered: the checker forgets what happened after `Kept::through`, because the recovery may
     /// have lost it.
@@ -219,12 +219,12 @@ impl Checkers {
             let new = new.filter_map(|index| Some((index, self.logs.at(machine, index)?.chain)));
             self.applied.extend(new.collect::<Vec<_>>());
         }
-        let scene = Scene { now, machine, logs: &self.logs, is_outside };
+        let context = EventContext { now, machine, logs: &self.logs, is_outside };
         for (name, checker) in &mut self.checkers {
             if is_outside && !checker.looks_at_outsiders() {
                 continue;
             }
-            if let Err(reason) = checker.see(&scene, event) {
+            if let Err(reason) = checker.see(&context, event) {
                 let reason = format!("machine {machine}: {reason}");
                 self.violation = Some(Violation { checker: name, at: now, reason });
                 return;

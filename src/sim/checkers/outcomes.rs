@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::sim::event::{Ended, Ending, MachineEvent};
 use crate::sim::objects::decode;
 
@@ -26,7 +26,7 @@ impl Checker for Outcomes {
         Ok(())
     }
 
-    fn see(&mut self, _: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Applied { applied } => {
                 let Some((call, _)) = decode(applied.command.payload()) else { return Ok(()) };

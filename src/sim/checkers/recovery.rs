@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Scene, Verdict};
+use super::{Checker, EventContext, Verdict};
 use crate::sim::clock::SECOND;
-use crate::sim::event::{Ended, Ending, MachineEvent, Standing};
+use crate::sim::event::{Ended, Ending, FinalState, MachineEvent};
 use crate::sim::network::MachineId;
 use crate::sim::plan::HEALED;
 
@@ -23,11 +23,11 @@ impl Recovery {
 }
 
 impl Checker for Recovery {
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         if let MachineEvent::CallEnded { how: Ended::Answered { .. } | Ended::AppliedWithoutResult { .. }, .. } = event
         {
-            if scene.now > HEALED + 5 * SECOND {
-                *self.answered.entry(scene.machine).or_default() += 1;
+            if context.now > HEALED + 5 * SECOND {
+                *self.answered.entry(context.machine).or_default() += 1;
             }
         }
         Ok(())
@@ -38,16 +38,16 @@ impl Checker for Recovery {
             return Ok(());
         }
         let mut agreed = None;
-        for (machine, standing) in &ending.healthy {
-            let Some(Standing { leader, engine, application, .. }) = standing else {
+        for (machine, final_state) in &ending.healthy {
+            let Some(FinalState { leader, engine, application, .. }) = final_state else {
                 return Err(format!("machine {machine} does not run"));
             };
             if leader.is_none() || engine != application {
-                return Err(format!("machine {machine} ends with {standing:?}"));
+                return Err(format!("machine {machine} ends with {final_state:?}"));
             }
             if *agreed.get_or_insert((leader, engine)) != (leader, engine) {
                 let nodes = self.nodes;
-                return Err(format!("machine {machine} of {nodes} ends with {standing:?}, others with {agreed:?}"));
+                return Err(format!("machine {machine} of {nodes} ends with {final_state:?}, others with {agreed:?}"));
             }
             if !self.answered.contains_key(machine) {
                 return Err(format!("no call on machine {machine} was answered any more"));

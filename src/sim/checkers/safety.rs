@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::engine::BOOTSTRAP;
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
@@ -25,23 +25,23 @@ impl Checker for Safety {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
-        let (cursor, last) = self.cursors.get(&scene.machine).copied().unwrap_or((BOOTSTRAP.0, 0));
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+        let (cursor, last) = self.cursors.get(&context.machine).copied().unwrap_or((BOOTSTRAP.0, 0));
         match event {
             MachineEvent::Started { application, .. } => {
-                self.cursors.insert(scene.machine, (*application, 0));
+                self.cursors.insert(context.machine, (*application, 0));
             }
             MachineEvent::Restored { index } => {
                 if *index < cursor {
                     return Err(format!("its application went back from {cursor} to the snapshot at {index}"));
                 }
-                self.cursors.insert(scene.machine, (*index, 0));
+                self.cursors.insert(context.machine, (*index, 0));
             }
             MachineEvent::Applied { applied } => {
                 if applied.index <= last || applied.index <= cursor {
                     return Err(format!("it applied entry {} after entry {last}, from {cursor} on", applied.index));
                 }
-                self.cursors.insert(scene.machine, (cursor, applied.index));
+                self.cursors.insert(context.machine, (cursor, applied.index));
                 let content = mixed(hash_of(applied.command.as_bytes()), applied.term);
                 let first = *self.applied.entry(applied.index).or_insert(content);
                 if first != content {
@@ -56,9 +56,9 @@ impl Checker for Safety {
                 if missing.is_some_and(|(index, _)| *index > last) {
                     return Err(format!("others applied entry {:?}, and it went on to {through} without", missing));
                 }
-                self.cursors.insert(scene.machine, (*through, last));
-                let Some(link) = scene.logs.at(scene.machine, *through) else {
-                    return if *through < scene.logs.first(scene.machine).max(BOOTSTRAP.0 + 1) {
+                self.cursors.insert(context.machine, (*through, last));
+                let Some(link) = context.logs.at(context.machine, *through) else {
+                    return if *through < context.logs.first(context.machine).max(BOOTSTRAP.0 + 1) {
                         Ok(())
                     } else {
                         Err(format!("it applied beyond its log: {through}"))

@@ -1,6 +1,6 @@
 //! A node stops, or refuses to start, only for a good reason.
 
-use super::{Checker, Scene, Verdict};
+use super::{Checker, EventContext, Verdict};
 use crate::sim::event::{MachineEvent, Stopped};
 
 pub struct Stops;
@@ -10,7 +10,7 @@ impl Checker for Stops {
         true
     }
 
-    fn see(&mut self, _: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Stopped { why: Stopped::ByItself(reason) } => Err(reason.clone()),
             _ => Ok(()),

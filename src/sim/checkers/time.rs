@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Scene, Verdict};
+use super::{Checker, EventContext, Verdict};
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
@@ -10,14 +10,14 @@ use crate::sim::network::MachineId;
 pub struct Time(BTreeMap<MachineId, u64>);
 
 impl Checker for Time {
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Started { .. } | MachineEvent::Restored { .. } => {
-                self.0.insert(scene.machine, 0);
+                self.0.insert(context.machine, 0);
             }
             MachineEvent::Applied { applied } => {
                 let stamp = applied.command.header().timestamp_ns;
-                let before = self.0.insert(scene.machine, stamp).unwrap_or(0);
+                let before = self.0.insert(context.machine, stamp).unwrap_or(0);
                 if stamp < before {
                     return Err(format!("entry {} is stamped {stamp}, and one before it {before}", applied.index));
                 }

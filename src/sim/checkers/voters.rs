@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};
 
-use super::{Checker, Kept, Scene, Verdict};
+use super::{Checker, EventContext, Kept, Verdict};
 use crate::engine::{Cursors, NodeId};
 use crate::node::Tuning;
-use crate::sim::event::{MachineEvent, Standpoint};
+use crate::sim::event::{MachineEvent, NodeView};
 use crate::sim::members::has_quorum;
 use crate::sim::network::MachineId;
 
@@ -46,8 +46,8 @@ impl Voters {
         Self { election_ticks, known: BTreeMap::new(), votes: BTreeMap::new(), acknowledged: BTreeMap::new() }
     }
 
-    fn stand(&mut self, machine: MachineId, standpoint: &Standpoint) -> Verdict {
-        let Standpoint { id, cursors, ticks, conf, .. } = *standpoint;
+    fn stand(&mut self, machine: MachineId, view: &NodeView) -> Verdict {
+        let NodeView { id, cursors, ticks, conf, .. } = *view;
         let before = self.known.remove(&machine);
         let Some(mut known) = before else {
             let (conf, committed) = (conf.clone(), VecDeque::new());
@@ -124,21 +124,23 @@ impl Checker for Voters {
         Ok(())
     }
 
-    fn see(&mut self, scene: &Scene, event: &MachineEvent) -> Verdict {
+    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
-            MachineEvent::Started { .. } | MachineEvent::Stopped { .. } => drop(self.known.remove(&scene.machine)),
+            MachineEvent::Started { .. } | MachineEvent::Stopped { .. } => drop(self.known.remove(&context.machine)),
             MachineEvent::Voted { term, from, to } => drop(self.votes.entry((*term, *to)).or_default().insert(*from)),
             MachineEvent::Acknowledged { term, from, to, index } => {
                 let highest = self.acknowledged.entry((*term, *to, *from)).or_default();
                 *highest = (*highest).max(*index);
             }
             MachineEvent::Leads { term } => {
-                if let Some(known) = self.known.get_mut(&scene.machine).filter(|known| known.leads_in != *term) {
+                if let Some(known) = self.known.get_mut(&context.machine).filter(|known| known.leads_in != *term) {
                     (known.won, known.leads_in) = (Some(*term), *term);
                 }
             }
-            MachineEvent::Appended { term: Some(term), entries } => return self.append(scene.machine, *term, entries),
-            MachineEvent::Members(standpoint) => return self.stand(scene.machine, standpoint),
+            MachineEvent::Appended { term: Some(term), entries } => {
+                return self.append(context.machine, *term, entries)
+            }
+            MachineEvent::Members(view) => return self.stand(context.machine, view),
             _ => {}
         }
         Ok(())

@@ -46,8 +46,9 @@ class AdminClient:
     def groups(self, /, kind: "str", name: "str", timeout: "float") -> list[tuple[int, str, str, list[int], tuple[int | None, int, int, float, bool] | None]]:
         """
         Return all groups of this kind whose names contain `name`; empty strings match all. Each group is (id, kind,
-        name, ids of the members, this node's copy or None). The copy is (id of the leader or None, bytes of its log, bytes
-        of its snapshot, commands applied per second lately, whether its state has failed on this node).
+        name, ids of the members, this node's copy or None). The copy is (id of the leader or None, bytes of its log,
+        bytes of its snapshot, recent rate of applied commands per second, whether its state machine has failed on this
+        node).
         """
     def join(self, /, name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float") -> tuple[int, dict[int, str]]:
         """
@@ -70,8 +71,8 @@ class AdminClient:
         """
     def snapshot(self, /, timeout: "float", group: "tuple[str, str] | None" = None) -> int:
         """
-        Make the node take a snapshot. Return the snapshot's index once it is durable. `group` is the kind and the name of
-        a group, as for all methods with this argument; None means the cluster's own log.
+        Make the node take a snapshot. Return the snapshot's index once it is durable. In all methods, `group` is a
+        group's kind and name; None means the cluster's own log.
         """
     def status(self, /, timeout: "float") -> dict[str, Any]:
         """
@@ -154,7 +155,7 @@ class Chunks:
     """
     def __iter__(self, /) -> Chunks:
         """
-        Itself.
+        Return this iterator.
         """
     def __next__(self, /) -> bytes:
         """
@@ -191,8 +192,8 @@ class Claims:
         """
     def keep_session(self, /) -> None:
         """
-        Keep a client's locks after it has closed, until they expire, because work under them goes on. Without this
-        call, closing frees them at once. On a node this does nothing: its locks always expire.
+        Keep a client's locks after it has closed, as if it were killed, because work under them goes on. Without this
+        call, closing frees them at once. On a node this does nothing: closing keeps its remaining locks anyway.
         """
     def release(self, /, claim: "int") -> Future[None]:
         """
@@ -345,8 +346,8 @@ class Core:
         """
     def propose_for_thread(self, /, call: "object", data: bytes | bytearray | memoryview, timeout: "float | None") -> bool:
         """
-        Propose a copy of `data` for a thread that waits: `call.end(result, exception)` is called on the loop's thread, as
-        the future of `propose` would be resolved. Any thread of the process may call this.
+        Propose a copy of `data` for a thread that waits. Instead of resolving a future, the node calls
+        `call.end(result, exception)` on the loop's thread. Any thread of the process may call this.
 
         Returns False while the node is `full`, and proposes nothing then.
         """
@@ -380,7 +381,7 @@ class Core:
     def set_alarm(self, /, at: "int | None") -> None:
         """
         Make the leader append an entry when replicated time reaches `at` (nanoseconds), even if nothing is proposed.
-        None cancels this. All nodes must set the same alarm, so `apply` determines the time, and may call this.
+        None cancels this. All nodes must set the same alarm, so compute the time in `apply`, which may call this.
         """
     def set_difference(self, /, peer: "int", difference: "str | None") -> None:
         """
@@ -514,7 +515,7 @@ class Faults:
     def __new__(cls, /, seed: "int") -> Faults: ...
     def crash(self, /, node: "int") -> None:
         """
-        End this node within a moment, as if its process were killed. Its calls fail with `FatalError`.
+        End `node` within a moment, as if its process were killed. Its calls fail with `FatalError`.
         """
     def cut(self, /, source: "int", target: "int", is_cut: "bool" = True) -> None:
         """
@@ -530,7 +531,7 @@ class Faults:
         """
     def hang(self, /, node: "int", hangs: "bool") -> None:
         """
-        Stop this node's application from applying and answering, or let it continue.
+        Stop the application of `node` from applying entries and answering calls, or let it continue.
         """
     def heal(self, /) -> None:
         """
@@ -547,9 +548,9 @@ class Groups:
     def __new__(cls, /, core: Core) -> Groups: ...
     def create(self, /, kind: "str", name: "str", replicas: "int" = 0) -> Future[int]:
         """
-        Create the group of this kind and name. The future resolves with its id, also if it exists, or with 0 if there
-        are too many groups. `replicas` members get a copy; 0 means all. Raises ValueError if `kind` or `name` is empty
-        or longer than 255 bytes.
+        Create the group of this kind and name. The future resolves with its id, even if it already exists, or with 0 if
+        there are too many groups. `replicas` members get a copy; 0 means all. Raises ValueError if `kind` or `name` is
+        empty or longer than 255 bytes.
         """
     def follow(self, /, follower: Any) -> None:
         """
@@ -582,7 +583,8 @@ class Groups:
 @final
 class RowDigest:
     """
-    The two numbers of `Table._digest`. Each change of a row updates them. Private.
+    The digest of a `Table`'s rows: two numbers, which `Table._digest` explains. Each change of a row updates them.
+    Private.
     """
     def __deepcopy__(self, /, _memo: "dict[int, Any]") -> RowDigest: ...
     def __new__(cls, /) -> RowDigest: ...
@@ -635,7 +637,8 @@ class World:
 def inspect(data_dir: "str", group: "tuple[str, str] | None" = None) -> dict[str, Any]:
     """
     Return what a data directory contains, under the keys of `aioraft._cli._data_dir.Report`. Private: use `aioraft
-    inspect`. `group` is the kind and the name of a group that is shown instead of the cluster's own log, if it is there.
+    inspect`. `group` is a group's kind and name. If the directory has that group, the report describes its log instead
+    of the cluster's own log.
 
     Changes nothing, keeps no lock, and releases the GIL while it reads the whole directory. Raises RaftError if it is
     not a data directory or cannot be read; damage is part of the report.

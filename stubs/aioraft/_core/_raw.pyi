@@ -572,8 +572,8 @@ class MajorityConfig:
     def committed_index(self, /, acked: "dict[int, int]", groups: "dict[int, int] | None" = None) -> int:
         """
         Return the highest index that a majority has. `acked` maps each voter to the highest index that it has, and
-        `groups` maps it to its group. If there are two groups or more, members of two groups must have the index as
-        well.
+        `groups` maps each voter to its commit group. If there are two groups or more, members of two groups must have
+        the index as well.
         """
     def vote_result(self, /, votes: "dict[int, bool]") -> VoteResult:
         """
@@ -610,8 +610,8 @@ class MemStorage:
         """
     def compact(self, /, index: "int") -> None:
         """
-        Remove the entries before `index`. Raises ValueError if `index` is after the last entry: that one must stay,
-        because its term is needed.
+        Remove the entries before `index`. Raises ValueError if `index` is after the last entry. The last entry must
+        stay, because its term is needed.
         """
     def entries(self, /, low: "int", high: "int", max_size: "int | None" = None, context: "EntriesContext | None" = None) -> list[Entry]:
         """
@@ -695,7 +695,7 @@ class Message:
     @property
     def commit_term(self, /) -> int:
         """
-        In votes, the term of the entry at the commit index.
+        In vote requests and their answers, the term of the entry at the commit index.
         """
     @property
     def context(self, /) -> bytes:
@@ -818,7 +818,7 @@ class Progress:
     @property
     def commit_group_id(self, /) -> int:
         """
-        The member's group, or 0. See `ProgressTracker.group_commit`.
+        The member's commit group, or 0. See `ProgressTracker.group_commit`.
         """
     @commit_group_id.setter
     def commit_group_id(self, /, value: SupportsIndex) -> None: ...
@@ -960,7 +960,7 @@ class ProgressTracker:
     @property
     def group_commit(self, /) -> bool:
         """
-        Whether an entry is committed only when members of two groups have it.
+        Whether an entry is committed only when members of two commit groups have it. See `Raft.assign_commit_groups`.
         """
     @group_commit.setter
     def group_commit(self, /, enable: bool) -> None: ...
@@ -975,12 +975,12 @@ class ProgressTracker:
         """
     def maximal_committed_index(self, /) -> tuple[int, bool]:
         """
-        Return the highest index that a majority has, and whether groups were used to compute it.
+        Return the highest index that a majority has, and whether commit groups were used to compute it.
         """
     @property
     def progress(self, /) -> dict[int, Progress]:
         """
-        The members' progress by id: copies.
+        A copy of each member's progress, by id.
         """
     def quorum_recently_active(self, /, id: "int") -> bool:
         """
@@ -1011,7 +1011,7 @@ class ProgressTracker:
 @final
 class Raft:
     """
-    The current internal state of a node, for tests and teaching. You can set any state. One that Raft itself never
+    The current internal state of a node, for tests and teaching. You can set any state. A state that Raft itself never
     reaches can cause a `PanickedError`, or violate Raft's guarantees.
     """
     def __repr__(self, /) -> str:
@@ -1041,8 +1041,8 @@ class Raft:
         """
     def assign_commit_groups(self, /, groups: "list[tuple[int, int]]") -> None:
         """
-        Set the group of each member, such as its data centre, as pairs of member and group. Raises ValueError for group
-        0.
+        Put members into commit groups, such as one for each data centre. `groups` has pairs of (member, group). Raises
+        ValueError for group 0.
         """
     def bcast_append(self, /) -> None:
         """
@@ -1070,7 +1070,7 @@ class Raft:
         """
     def check_group_commit_consistent(self, /) -> bool | None:
         """
-        Return whether members of two groups have all committed entries, or None if this node cannot know that.
+        Return whether members of two commit groups have all committed entries, or None if this node cannot know that.
         """
     @property
     def check_quorum(self, /) -> bool:
@@ -1081,7 +1081,7 @@ class Raft:
     def check_quorum(self, /, value: bool) -> None: ...
     def clear_commit_group(self, /) -> None:
         """
-        Remove all members from their groups.
+        Remove all members from their commit groups.
         """
     def commit_apply(self, /, applied: "int") -> None:
         """
@@ -1107,7 +1107,7 @@ class Raft:
     @property
     def group_commit(self, /) -> bool:
         """
-        Whether an entry is committed only when members of two groups have it.
+        Whether an entry is committed only when members of two commit groups have it. See `assign_commit_groups`.
         """
     @group_commit.setter
     def group_commit(self, /, enable: bool) -> None: ...
@@ -1139,7 +1139,7 @@ class Raft:
     @property
     def in_lease(self, /) -> bool:
         """
-        Whether this leader may answer reads because of its lease (section 6.4.1 of the thesis).
+        Whether this node leads and has `check_quorum`, which lease-based reads need (section 6.4.1 of the thesis).
         """
     @property
     def inflight_buffers_size(self, /) -> int:
@@ -1239,7 +1239,7 @@ class Raft:
     @property
     def progress(self, /) -> dict[int, Progress]:
         """
-        The members' progress by id: copies.
+        A copy of each member's progress, by id.
         """
     @property
     def promotable(self, /) -> bool:
@@ -1268,7 +1268,7 @@ class Raft:
         """
     def reset(self, /, term: "int") -> None:
         """
-        Begin `term` without a known leader, votes or progress of the members.
+        Begin `term`, and forget the leader, the received votes and the members' progress.
         """
     def reset_randomized_election_timeout(self, /) -> None:
         """
@@ -1308,7 +1308,7 @@ class Raft:
     def state(self, /, state: StateRole) -> None: ...
     def step(self, /, message: Message) -> None:
         """
-        Process a message as `RawNode.step` does, and also one that a node sends to itself.
+        Process a message as `RawNode.step` does, but also accept the types that a node sends only to itself.
         """
     def take_msgs(self, /) -> list[Message]:
         """
@@ -1399,8 +1399,8 @@ class RaftLog:
         """
     def is_up_to_date(self, /, last_index: "int", term: "int") -> bool:
         """
-        Return whether a log with this last entry is at least as up-to-date as this one. Otherwise its node gets no vote
-        (section 5.4.1).
+        Return whether a log with this last entry is at least as up-to-date as this one. If not, this node refuses to
+        vote for a candidate with that log (section 5.4.1 of the paper).
         """
     @property
     def last_index(self, /) -> int:
@@ -1524,7 +1524,8 @@ class RawNode:
         """
         Apply a committed membership change, before you pass its `Ready` to `advance`. Returns the new members, which
         you must store. Raises `ConfChangeError` if the change is not allowed: then it has no effect on any node. Also
-        raises it if this node knows no members yet, because it was started without any and has received no snapshot.
+        raises that error if this node knows no members yet, because it was started without any and has received no
+        snapshot.
         """
     def campaign(self, /) -> None:
         """
@@ -1566,8 +1567,8 @@ class RawNode:
     def read_index(self, /, context: bytes) -> None:
         """
         Request a read index. Once that index is applied, this node's state includes everything that was committed
-        before this call (section 6.4 of the thesis). A later `Ready` has it in a `ReadState` with the same `context`.
-        If there is no leader or a message is lost, there is no answer: call this again with another context.
+        before this call (section 6.4 of the thesis). A later `Ready` has the index in a `ReadState` with the same
+        `context`. If there is no leader or a message is lost, there is no answer: call this again with another context.
         """
     def ready(self, /) -> Ready:
         """
@@ -1713,7 +1714,7 @@ class Ready:
     @property
     def number(self, /) -> int:
         """
-        A consecutive number, for `RawNode.on_persist_ready`.
+        The sequence number of this `Ready`, for `RawNode.on_persist_ready`.
         """
     @property
     def persisted_messages(self, /) -> tuple[Message, ...]:

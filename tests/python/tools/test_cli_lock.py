@@ -202,8 +202,8 @@ while True:
 
 ONE_THREAD = """
 import signal, sys
-from aioraft._cli._locks import Under
-Under(sys.argv[1:], 0.5).begin({"AIORAFT_LOCK": "backup"})
+from aioraft._cli._locks import LockedCommand
+LockedCommand(sys.argv[1:], 0.5).begin({"AIORAFT_LOCK": "backup"})
 signal.pause()
 """
 """Runs a command as `aioraft lock` does, but without a client's threads: Linux may send the parent-death signal once

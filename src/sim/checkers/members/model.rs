@@ -53,7 +53,7 @@ impl EntryEffect {
 
 /// What became of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Became {
+pub enum EntryOutcome {
     /// The entry was skipped: it is not a command, repeats one, or comes from a node that is not a member.
     Nothing,
     /// It took effect.
@@ -147,13 +147,13 @@ impl ModelMembers {
         index: u64,
         changes: &[Change],
         raft_changes: &[(NodeId, ConfChangeType)],
-    ) -> (Became, Vec<NodeId>) {
-        let Some(draft) = Draft::of(self, changes, index) else { return (Became::Refused, Vec::new()) };
+    ) -> (EntryOutcome, Vec<NodeId>) {
+        let Some(draft) = Draft::of(self, changes, index) else { return (EntryOutcome::Refused, Vec::new()) };
         if draft.is_same {
-            return (Became::Same, Vec::new());
+            return (EntryOutcome::Same, Vec::new());
         }
         if draft.singles != raft_changes {
-            return (Became::Refused, Vec::new());
+            return (EntryOutcome::Refused, Vec::new());
         }
         if raft_changes.len() > 1 {
             self.outgoing.clone_from(&self.voters);
@@ -171,7 +171,7 @@ impl ModelMembers {
             }
         }
         self.members = draft.members;
-        (Became::Took, self.settle(index))
+        (EntryOutcome::Took, self.settle(index))
     }
 }
 
@@ -315,21 +315,21 @@ impl Model {
     }
 
     /// Applies the next committed entry.
-    pub fn apply(&mut self, index: u64, effect: &EntryEffect) -> Became {
-        let (became, gone) = match effect {
-            EntryEffect::Nothing => return Became::Nothing,
-            EntryEffect::Leave => (Became::Nothing, self.state.leave(index)),
+    pub fn apply(&mut self, index: u64, effect: &EntryEffect) -> EntryOutcome {
+        let (outcome, gone) = match effect {
+            EntryEffect::Nothing => return EntryOutcome::Nothing,
+            EntryEffect::Leave => (EntryOutcome::Nothing, self.state.leave(index)),
             EntryEffect::Command(header) | EntryEffect::Changes(header, ..) if !self.is_fresh(header) => {
-                return Became::Nothing
+                return EntryOutcome::Nothing
             }
-            EntryEffect::Command(_) => return Became::Took,
-            EntryEffect::Changes(_, None, _) => return Became::Refused,
+            EntryEffect::Command(_) => return EntryOutcome::Took,
+            EntryEffect::Changes(_, None, _) => return EntryOutcome::Refused,
             EntryEffect::Changes(_, Some(changes), raft_changes) => self.state.change(index, changes, raft_changes),
         };
         for id in gone {
             self.sessions.remove(&id);
         }
-        became
+        outcome
     }
 
     /// Whether a command comes from a member, and is the first copy of one that its sender still waits for (rules S1 to
