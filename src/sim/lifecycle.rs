@@ -8,6 +8,7 @@ use super::clock::{Time, MS, SECOND};
 use super::event::{MachineEvent, Stopped};
 use super::groups::OwnGroups;
 use super::machine::{Application, ApplicationQueues, Persister, PlannedEnd, Process, ProcessNetwork, Seen};
+use super::members::KnownVoters;
 use super::network::{MachineId, PeerConnections, Place};
 use super::plan::{Crash, HEALED};
 use super::state::ApplicationState;
@@ -267,6 +268,7 @@ impl World {
         if self.plan.sees_exits && !silently {
             self.report_exit(&process);
         }
+        self.machines[machine].last_voters = KnownVoters::of(&process);
         let down = process.planned_end.down;
         drop(process);
         self.ended(machine, why);

@@ -7,6 +7,7 @@ use super::clock::{Clock, Time};
 use super::disk::{Copy, Disk};
 use super::groups::OwnGroups;
 use super::lockers::ApplicationLocks;
+use super::members::KnownVoters;
 use super::network::{MachineId, Packet, PeerConnections, Place};
 use super::objects::{self, Key, Operation};
 use super::plan::Crash;
@@ -44,6 +45,8 @@ pub struct Machine {
     pub is_written_off: bool,
     /// Whether its disk is an earlier copy, of its own or another machine's.
     pub has_old_disk: bool,
+    /// The voters that its last process knew when it ended.
+    pub last_voters: KnownVoters,
     /// When the next round of its process is due.
     pub round_at: Time,
 }
@@ -97,6 +100,7 @@ impl Machine {
             runs: true,
             is_written_off: false,
             has_old_disk: false,
+            last_voters: KnownVoters::default(),
             round_at: Time::MAX,
         }
     }

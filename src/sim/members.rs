@@ -83,23 +83,25 @@ impl World {
         }
     }
 
-    /// Whether the nodes for which `is_there` is true are a quorum, according to every running node.
+    /// Whether the nodes for which `is_there` is true are a quorum, according to every node.
     ///
-    /// A removed node stops when any member reports the removal to it. If that member is lost for good before the
-    /// others know of the removal, they still need the stopped node's vote. So there must be a quorum of the members
-    /// that each running node knows, in every group: groups follow the cluster's members a little later.
+    /// A node that has no durable record of a removal still needs the removed node's vote. So this checks each node's own
+    /// configuration, and that of each of its groups, because a group applies a membership change later than the
+    /// cluster.
     pub(super) fn keeps_quorum(&self, is_there: impl Fn(NodeId) -> bool) -> bool {
         let newest = self.newest_members();
         let is_removed = |id| newest.membership.retired.contains(id);
         let is_there = |id| is_there(id) && !is_removed(id);
-        let processes = self.machines.iter().filter(|machine| !machine.has_old_disk && !is_removed(machine.node));
-        let processes = processes.filter_map(|machine| machine.process.as_ref());
-        let mut formed = processes.filter(|process| process.is_formed());
+        // Earlier editions considered only running nodes, and also trusted changes that were not durable yet.
+        let is_lenient = self.plan.edition < 27;
+        let agrees = |known: &KnownVoters| {
+            (is_lenient || !known.may_revert) && known.confs.iter().all(|conf| has_quorum(conf, is_there))
+        };
+        let mut machines = self.machines.iter().filter(|machine| !machine.has_old_disk && !is_removed(machine.node));
         has_quorum(&newest.conf, is_there)
-            && formed.all(|process| {
-                let groups = process.groups.applications.keys().filter_map(|group| process.node.group(*group));
-                let mut replicas = groups.chain([&process.node.replica]);
-                replicas.all(|replica| has_quorum(&replica.engine.conf_state(), is_there))
+            && machines.all(|machine| match &machine.process {
+                Some(process) => agrees(&KnownVoters::of(process)),
+                None => is_lenient || !machine.runs || agrees(&machine.last_voters),
             })
     }
 
@@ -153,6 +155,25 @@ impl World {
         left.filter(|process| process.node.ticks() * self.plan.tuning.tick().as_nanos() as u64 > 5 * SECOND)
             .map(|process| process.id)
             .collect()
+    }
+}
+
+/// The voters according to each replica of one process.
+#[derive(Default)]
+pub struct KnownVoters {
+    confs: Vec<ConfState>,
+    /// Whether a crash can undo the last change of one of them.
+    may_revert: bool,
+}
+
+impl KnownVoters {
+    pub(super) fn of(process: &Process) -> Self {
+        let groups = process.groups.applications.keys().filter_map(|group| process.node.group(*group));
+        let replicas = groups.chain([&process.node.replica]).filter(|_| process.is_formed());
+        Self {
+            confs: replicas.clone().map(|replica| replica.engine.conf_state()).collect(),
+            may_revert: replicas.into_iter().any(|replica| !replica.engine.has_durable_members()),
+        }
     }
 }
 
