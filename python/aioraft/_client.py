@@ -227,14 +227,10 @@ async def ask_host(core: _core.Core, question: bytes, seconds: float | None, *, 
 class Reader:
     """Replaces the state machine in a client's core: decodes the results and answers that the connected node sends."""
 
-    def __init__(self) -> None:
-        self._decode = _outcomes.decoder()
-
     def apply(self, entry: Entry) -> Any:
-        result = _outcomes.written(entry.data)
         if entry.kind == APPLICATION:
-            return self._decode(result)
-        return entry.index, result  # the replicated object knows the type, and decodes it
+            return _outcomes.decode(entry.data)
+        return entry.index, _outcomes.written(entry.data)  # the replicated object knows the type, and decodes it
 
 
 def _check_addresses(addresses: str | Iterable[str]) -> list[str]:

@@ -135,8 +135,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         - `data_dir`: a directory for this node only, created if it is missing. None keeps the log in memory, for tests
           and demos: when the node stops, its data is lost. The other members then refuse its id, because it no longer
           knows its votes and what it has acknowledged.
-        - `state_machine`: a new instance, for this node only. Leave it out to use only `objects`, locks, elections and
-          timers, which need the extra `objects`.
+        - `state_machine`: a new instance, for this node only. Leave it out if you use only replicated objects, locks,
+          elections and timers. Then install `aioraft[objects]`.
         - `objects`: replicated objects by their names, the same on all nodes: see `Replicated`.
         - `listen`: where to accept connections, if not at the node's address in `members`: "host:port" (port 0 lets
           the system choose), or a bound TCP socket, which the node takes over and closes.
@@ -234,10 +234,11 @@ class Node(ReplicaCalls[R], ChangesMembers):
         A node with a `name` asks the seeds until it is a member of the cluster, and `start` returns only when the node
         knows the leader. Limit that with `asyncio.timeout`.
 
-        Raises `ConfigError` if the address is not available, or needs TLS; if a file of `TLS` is wrong; or if the data
-        directory is in use, or belongs to another node or to a cluster with other members. Raises `FatalError` if the
-        log cannot be opened or written. If it fails or is cancelled, it leaves nothing open. Call it again if only the
-        address was not available or the seeds did not answer; otherwise create a new Node with a new state machine.
+        Raises `ConfigError` if the address is not available; if other machines can reach it and neither `Config.tls`
+        nor `Config.insecure` is set; if a file of `TLS` is wrong; or if the data directory is in use, or belongs to
+        another node or to a cluster with other members. Raises `FatalError` if the log cannot be opened or written. If
+        it fails or is cancelled, it leaves nothing open. Call it again if only the address was not available or the
+        seeds did not answer; otherwise create a new Node with a new state machine.
         """
         if self._closing:
             raise NodeClosedError(f"{self._who} is closed: make a new Node with a fresh state machine")
@@ -396,8 +397,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         `make` returns the initial state of a group, and is called on each node that has a copy. It is the class of a
         replicated object, or of a state machine with snapshots. Call `groups` once for each kind, on every node, before
-        or after its start. Until a running node has called it, that node has no state for the groups of this kind, and
-        commands of their replicated objects wait.
+        or after its start. Until a running node has called it, that node has no state for the groups of this kind. If
+        it is a connected voter, commands of these groups' replicated objects wait on all nodes meanwhile.
 
         `replicas`: how many nodes have a copy of each new group; None means all. The cluster chooses the nodes,
         and moves the copies when nodes come, go, or are out of reach for `Config.absence_timeout`. Give the same number

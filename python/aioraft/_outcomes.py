@@ -22,7 +22,7 @@ from ._errors import ApplyError, ConfigError, RemoteError
 if TYPE_CHECKING:
     from ._state_machine import StateMachine
 
-__all__ = ["answer_of", "ask", "decode", "decoder", "msgpack", "of_error", "of_result", "too_long", "written"]
+__all__ = ["answer_of", "ask", "decode", "msgpack", "of_error", "of_result", "too_long", "written"]
 
 _RESULT: Final = b"\0"
 _ERROR: Final = b"\1"
@@ -107,7 +107,7 @@ def _error(module: str, name: str, text: str, args: list[Any] | None) -> Excepti
 
 def decode(outcome: bytes) -> Any:
     """Return a result as builtin types; raise the error if the call has failed."""
-    return decoder()(written(outcome))
+    return _decoder()(written(outcome))
 
 
 async def answer_of(asked: Awaitable[Any]) -> Any:
@@ -138,7 +138,6 @@ def _encoder() -> Callable[[object], bytes]:
 
 
 @functools.cache
-def decoder() -> Callable[[bytes], Any]:
-    """Return the function that decodes a result of `written` as builtin types."""
+def _decoder() -> Callable[[bytes], Any]:
     decode: Callable[[bytes], Any] = msgpack().Decoder().decode
     return decode

@@ -137,8 +137,8 @@ class Status:
     peers: tuple[PeerStatus, ...]
     """The other members."""
     clock_ahead_ns: int = 0
-    """How far this machine's clock is ahead of the cluster's time, which is the median of the connected nodes' clocks;
-    negative if it is behind. `cron` uses the cluster's time."""
+    """How far this machine's clock is ahead of the median of the connected nodes' wall clocks; negative if it is
+    behind. `cron` uses that median."""
     out_of_reach: str | None = None
     """Why the others cannot connect to this node, in one sentence. None if a peer has connected, or if the reason
     is unknown."""

@@ -88,8 +88,8 @@ impl GroupCores {
     }
 }
 
-/// A new number for the `Core` of a group. It is not the group's id: a group can get another `Core` before the last one
-/// has handled its end.
+/// A new number for the `Core` of a group. It is not the group's id: if a replica moves away and back, its new `Core`
+/// can exist before the old one has stopped.
 pub fn next_number() -> u64 {
     static BEGUN: AtomicU64 = AtomicU64::new(1);
     BEGUN.fetch_add(1, Ordering::Relaxed)
@@ -136,7 +136,8 @@ pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
 
 /// The groups of a cluster besides the first one, for a node or a client. Private: use `aioraft.Node.groups`.
 ///
-/// Futures fail as those of `Claims`. A command is repeated until it is applied, and takes effect once.
+/// Its futures raise the same errors as those of `Claims`, the class for locks. A command is repeated until it is
+/// applied, and takes effect once.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct Groups {
     core: Py<Core>,
@@ -210,7 +211,8 @@ impl Groups {
     }
 
     /// Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. `name` is the group's
-    /// name in errors. Call this once for each group. The group's `Core` ends with that of the node.
+    /// name in errors. Call this once each time this node gets a copy of the group. The group's `Core` ends with that
+    /// of the node.
     #[pyo3(signature = (
         group: "int", name: "str", state_machine, batch: "bool" = false, snapshots: "bool" = false
     ))]

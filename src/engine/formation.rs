@@ -189,7 +189,7 @@ pub enum Mismatch {
 }
 
 impl Mismatch {
-    /// The error to report: only voters can be sure that a node was removed ([`Formation::check`]).
+    /// The error to report: a removal counts only if a voter reports it ([`Formation::check`]).
     fn of(self, votes: bool) -> Self {
         match self {
             Self::Removed(id) if !votes => Self::NotAMember(id),
@@ -288,8 +288,9 @@ impl Formation {
 
     /// Checks a peer's report.
     ///
-    /// A removed node stops when a peer reports its removal. Only the report of a voter counts: after a power loss, the
-    /// other nodes may not know that the removal was committed, and may need the node's vote.
+    /// A formed node stops only if a voter reports its removal. A learner's report is not enough: after a power loss
+    /// the voters may have forgotten that the removal was committed, and need the removed node's vote to elect a
+    /// leader. An unformed node has no vote, so any report stops it.
     pub fn check(&self, peer: NodeId, report: &Report) -> Result<(), Mismatch> {
         if let Some(theirs) = &report.membership {
             self.check_own(peer, theirs).map_err(|mismatch| mismatch.of(report.votes || !self.is_formed()))?;

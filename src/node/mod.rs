@@ -13,7 +13,7 @@
 //! | `group_clients` | which group each client uses |
 //! | `events` | events of the network |
 //! | [`gate`] | which nodes and tools may connect |
-//! | [`identity`] | the node record |
+//! | [`identity`] | the node record: what a data directory stores about its node, such as its boot number |
 //! | `records` | when the node record is written |
 //! | [`peer_record`] | what the node record contains about a peer, to detect data directories that were rolled back |
 //! | [`replica`] | one Raft group on this node: its engine, and the progress of its application |
@@ -308,8 +308,8 @@ impl Node {
                 effect => self.run_effect(effect, routes),
             }
         }
-        // A proposal that was applied without a result, as in an installed snapshot, waits until the application has
-        // been handed its effect. It must still end at its deadline.
+        // If a proposal took effect inside an installed snapshot, its call has no result. The call normally ends once
+        // the application has been handed that state, but at the latest at its deadline.
         if !mutants::on(Mutant::OvertakenOutlivesDeadline) {
             self.replica.answer_late(now.clock.boottime_ns, &mut self.outputs);
         }
@@ -351,7 +351,7 @@ impl Node {
 
     /// A call of a client or of an operator's tool has ended.
     fn answer_other(&mut self, group: GroupId, effect: Effect, routes: &dyn Routes) {
-        // A client's call waits for the application in `HostedClients`, and a tool's call does not wait for it.
+        // `HostedClients` holds a client's answer until the application has reached its index. A tool is answered now.
         let Some((token, end)) = effect.into_end().filter(|(token, _)| !self.table_changed(*token)) else { return };
         let answered = self.watch_clients(group, routes, |clients, context| clients.answer(context, token, end));
         if let Some(end) = answered.flatten() {

@@ -97,7 +97,7 @@ pub enum Output {
     },
     /// Stop dialling this peer. Existing connections stay.
     StopDialling(NodeId),
-    /// Stop dialling peers at addresses that are not known to be theirs.
+    /// Forget the guesses: configured addresses whose node is unknown, and at which the network has tried any peer.
     ClearGuesses,
     /// Close the connections to this peer.
     HangUp(NodeId),
@@ -119,8 +119,8 @@ pub enum Task {
         /// The record's key and value.
         record: (Vec<u8>, Vec<u8>),
     },
-    /// Remove this group from the log. Only the removal of its snapshots waits until that is durable: a node that
-    /// finds a removed group in its log removes it again.
+    /// Delete this group's log. Its snapshot files are deleted once that is durable. Nothing else needs to wait: if a
+    /// crash undoes the deletion, the next start repeats it.
     RemoveGroup(GroupId),
 }
 

@@ -9,9 +9,9 @@ async with aioraft.Node(..., objects={"stock": stock}):
 Needs the extra `objects`. docs/objects.md has the guarantees, and says how a class may change later.
 
 Inside, `_objects` applies log entries: it finds the command that an entry names, and decodes the arguments (`_values`)
-by the types that the class declares (`_replicated`). It also takes and restores snapshots. `_caller` sends the calls of
-a node, in versions that all voters know, and `_remote` those of a client. `_ready_made` and `_queue` have the
-ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and `Watch`.
+by the types that the class declares (`_replicated`). It also takes and restores snapshots. `_caller` proposes a node's
+commands, each in its newest version that every voter knows. `_remote` sends a client's commands. `_ready_made` and
+`_queue` have the ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and `Watch`.
 """
 
 from ._objects import Objects, ObjectsMismatch

@@ -55,7 +55,7 @@ class Remote:
 
     entry = Entry(0, 0, b"")
     is_frozen = False
-    """Always false, because a client has no state to protect: see `_FieldOnNodes`."""
+    """Whether changes outside a command are refused. Always false: `_FieldOnNodes` refuses every use of a field."""
 
     def __init__(self, config: Config, objects: Mapping[str, Replicated]) -> None:
         """Raises `ConfigError` for objects that cannot be replicated, or that already belong to a node."""
@@ -179,7 +179,8 @@ class Remote:
         newest, by_version = next(iter(calls)), {method.version: method for method in calls}
         asked = [(method.version, arguments) for method, arguments in calls.items()]
         parts = [asked] if sum(map(len, calls.values())) <= _QUESTION_BYTES else [[call] for call in asked]
-        # Poll on a timer, too: losing a voter can unblock the command without a new log entry.
+        # Poll on a timer, too: a group does not wait for a disconnected voter that has never reported its commands, and
+        # a disconnection adds no log entry.
         polls = [(Poll(self, CHECK_AGAIN_S), ask_admission(newest.target._name, newest.command, it)) for it in parts]
         lacking: list[int] = []
         while True:
@@ -209,7 +210,7 @@ class Remote:
     def _obstacle(self, version: int, lacking: list[int]) -> str:
         if self.core.leadership[2] is None:
             return "there was no leader: is a majority of the members running, and can they reach each other?"
-        return unknown(version, lacking) if lacking else "the node that this client uses had only just started"
+        return unknown(version, lacking) if lacking else "the node that this client uses was still starting: try again"
 
     @paced_call
     async def query(

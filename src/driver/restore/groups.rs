@@ -30,8 +30,9 @@ pub(super) fn table(
     let (mut table, mut without_copy) = (GroupTable::default(), Vec::new());
     for (id, group) in former.iter() {
         if saved.remove(&id) {
-            // The new cluster may use the ids of the former founders again, and a node with such an id must not act as
-            // a founder of the group. Members that join later get replicas as usual.
+            // The restored node is the only founder. A new replica starts with the founders as its voters, so a new
+            // node that reuses a former founder's id would wrongly count itself as a voter. Members that join later get
+            // replicas as usual.
             let replicas = group.placement.as_ref().map_or(0, |placement| placement.replicas);
             let group = Group { founders: vec![founder], placement: None, ..group.clone() };
             table.create(id, group, replicas, &[founder].into());

@@ -1,4 +1,4 @@
-//! Rules P1 to P3: which messages a node may send before which fsync.
+//! Rules P1 and P2: which messages a node may send before which fsync.
 
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, Message, MessageType};
 

@@ -16,8 +16,8 @@ pub(super) fn next_changes(
     is_connected: impl Fn(NodeId) -> bool,
 ) -> Vec<Change> {
     // Every group that was created before a member began to leave (`leaves_since`) must record that member's id as
-    // removed. If the group lacks the member, it adds and then removes it. Otherwise a leader of the group that lags
-    // behind in the first group's log could still add the member.
+    // removed. A group that never had the member adds it just to remove it, because a removed id can never be added
+    // again. Without this, a group's leader that has not yet learned that the member is leaving could add it later.
     let leaves = |member: &Member| group < member.leaves_since;
     let is_new = |id: &NodeId| !members.members.contains_key(id) && !members.retired.contains(*id);
     let joins = |member: &Member| leaves(member) || member.leaves_since == 0 && member.identity != 0;
@@ -26,7 +26,8 @@ pub(super) fn next_changes(
         let member = Member { identity: *identity, ..Member::default() };
         Change::AddLearner { id: *id, member }
     });
-    // A group does not know the identities of its founders' data directories, and a promotion needs the identity.
+    // A group records its founders without the identities of their data directories. A founder that has become a
+    // learner needs its identity to be promoted again, so the identity is copied from the cluster's members.
     let unbound = members.members.iter().filter(|(id, member)| member.identity == 0 && votes.learners.contains(id));
     let bound = unbound.filter_map(|(id, _)| {
         let identity = cluster.members.get(id)?.identity;
@@ -48,8 +49,9 @@ pub(super) fn next_changes(
     changed.chain(removed).take(CHANGES_MAX).collect()
 }
 
-/// Like [`next_changes`], for a group that is only on some members, its *hosts*. A new host first becomes a learner. It
-/// is promoted in the same step in which a former host loses its vote.
+/// Like [`next_changes`], for a group that is only on some members, its *hosts*. A new host first becomes a learner.
+/// Former hosts lose their votes in the step that promotes the last new host, or in the next step if no host was a
+/// voter yet.
 pub(super) fn next_moves(
     placement: &Placement,
     (members, votes): (&Membership, &ConfState),

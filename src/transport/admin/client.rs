@@ -181,7 +181,8 @@ impl ToolConnection<'_> {
         }
     }
 
-    /// Sends a request, and returns its number. The node stops reading while a few requests are unanswered.
+    /// Sends a request, and returns its number. The node reads no further request while `admin_in_flight_max` are
+    /// unanswered.
     pub fn send(&mut self, ask: AdminAsk, timeout: Duration) -> Result<u64, CallError> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
         self.asked += 1;

@@ -543,7 +543,8 @@ class Groups:
     """
     The groups of a cluster besides the first one, for a node or a client. Private: use `aioraft.Node.groups`.
 
-    Futures fail as those of `Claims`. A command is repeated until it is applied, and takes effect once.
+    Its futures raise the same errors as those of `Claims`, the class for locks. A command is repeated until it is
+    applied, and takes effect once.
     """
     def __new__(cls, /, core: Core) -> Groups: ...
     def create(self, /, kind: "str", name: "str", replicas: "int" = 0) -> Future[int]:
@@ -566,7 +567,8 @@ class Groups:
     def open(self, /, group: "int", name: "str", state_machine: Any, batch: "bool" = False, snapshots: "bool" = False) -> Core:
         """
         Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. `name` is the group's
-        name in errors. Call this once for each group. The group's `Core` ends with that of the node.
+        name in errors. Call this once each time this node gets a copy of the group. The group's `Core` ends with that
+        of the node.
         """
     def remove(self, /, kind: "str", name: "str") -> Future[int]:
         """

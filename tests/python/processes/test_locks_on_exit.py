@@ -6,8 +6,11 @@ Tests rule L3 of docs/internals.md. All locks have a `ttl` of an hour, so no lea
 import asyncio
 import contextlib
 import json
+import pathlib
 import signal
 import sys
+from collections.abc import AsyncIterator
+from typing import Any
 
 import pytest
 
@@ -42,13 +45,16 @@ asyncio.run(main(*json.loads(sys.argv[1])))
 
 
 @contextlib.asynccontextmanager
-async def holder(name, where, data_dir=None, **config):
+async def holder(
+    name: str, where: object, data_dir: pathlib.Path | None = None, **config: Any
+) -> AsyncIterator[asyncio.subprocess.Process]:
     """A client, or with `data_dir` node 3, that holds the lock `name` in the cluster and in a group."""
     arguments = json.dumps([name, where, data_dir and str(data_dir), config])
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", HOLDER, arguments, stdout=asyncio.subprocess.PIPE
     )
     try:
+        assert process.stdout is not None
         assert await asyncio.wait_for(process.stdout.readline(), DEADLINE) == b"holds\n"
         yield process
     finally:
@@ -58,7 +64,7 @@ async def holder(name, where, data_dir=None, **config):
 
 
 @contextlib.asynccontextmanager
-async def nodes_of(members, ids, folder, **options):
+async def nodes_of(members: dict[int, str], ids: list[int], folder: pathlib.Path, **options: Any) -> AsyncIterator[Any]:
     """Start these nodes. Yield two objects that have locks: the first node, and its copy of a group."""
     async with contextlib.AsyncExitStack() as stack:
         nodes = [aioraft.Node(id=id, members=members, data_dir=folder / str(id), **options) for id in ids]
@@ -67,13 +73,13 @@ async def nodes_of(members, ids, folder, **options):
         yield nodes[0], await rooms[0].open("lobby")
 
 
-async def take(places, name):
+async def take(places: Any, name: str) -> None:
     for place in places:
         async with place.lock(name, timeout=DEADLINE):
             pass
 
 
-async def is_held(places, name):
+async def is_held(places: Any, name: str) -> bool:
     held = []
     for place in places:
         await place.read_barrier()
@@ -82,7 +88,7 @@ async def is_held(places, name):
 
 
 @contextlib.asynccontextmanager
-async def beside_node_3(folder, **config):
+async def beside_node_3(folder: pathlib.Path, **config: Any) -> AsyncIterator[Any]:
     """Nodes 1 and 2 in this process, and node 3 as the holder of the lock "a"."""
     with reserved_addresses(3) as members:
         async with contextlib.AsyncExitStack() as stack:
@@ -94,14 +100,14 @@ async def beside_node_3(folder, **config):
 
 
 @pytest.mark.parametrize("leader", [1, 3], ids=["follower", "leader"])
-async def test_the_locks_of_a_killed_node_are_free_at_once(tmp_path, leader):
+async def test_the_locks_of_a_killed_node_are_free_at_once(tmp_path: pathlib.Path, leader: int) -> None:
     async with beside_node_3(tmp_path) as (places, process):
         await places[0].transfer_leader(leader)
         process.kill()
         await take(places, "a")
 
 
-async def test_a_node_that_has_opted_out_keeps_its_locks(tmp_path):
+async def test_a_node_that_has_opted_out_keeps_its_locks(tmp_path: pathlib.Path) -> None:
     async with beside_node_3(tmp_path, release_locks_on_exit=False) as (places, process):
         process.kill()
         await process.wait()
@@ -111,7 +117,7 @@ async def test_a_node_that_has_opted_out_keeps_its_locks(tmp_path):
         assert await is_held(places, "a")
 
 
-async def test_a_restart_leaves_the_locks_of_a_node_that_has_opted_out(tmp_path):
+async def test_a_restart_leaves_the_locks_of_a_node_that_has_opted_out(tmp_path: pathlib.Path) -> None:
     alone = {3: "127.0.0.1:0"}
     async with holder("a", alone, tmp_path / "3", release_locks_on_exit=False):
         pass
@@ -123,7 +129,9 @@ async def test_a_restart_leaves_the_locks_of_a_node_that_has_opted_out(tmp_path)
 
 
 @pytest.mark.parametrize("transport", ["tcp", "unix"])
-async def test_the_locks_of_a_killed_client_are_free_at_once_unless_it_has_opted_out(tmp_path_factory, transport):
+async def test_the_locks_of_a_killed_client_are_free_at_once_unless_it_has_opted_out(
+    tmp_path_factory: pytest.TempPathFactory, transport: str
+) -> None:
     folder = tmp_path_factory.mktemp("exit")  # a socket's path must be short
     async with nodes_of({1: "127.0.0.1:0"}, [1], folder, client_socket=folder / "s") as places:
         where = places[0].address if transport == "tcp" else f"unix:{folder / 's'}"
@@ -136,17 +144,17 @@ async def test_the_locks_of_a_killed_client_are_free_at_once_unless_it_has_opted
 
 
 @contextlib.asynccontextmanager
-async def proxy_to(address):
+async def proxy_to(address: str) -> AsyncIterator[tuple[str, list[asyncio.StreamWriter]]]:
     """Yields the proxy's address, and a list of its connections."""
     host, port = address.rsplit(":", 1)
-    writers = []
+    writers: list[asyncio.StreamWriter] = []
 
-    async def copy(reader, writer):
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError), contextlib.closing(writer):
             while data := await reader.read(65536):
                 writer.write(data)
 
-    async def serve(reader, writer):
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         from_node, to_node = await asyncio.open_connection(host, int(port))
         writers.extend([writer, to_node])
         await asyncio.gather(copy(reader, to_node), copy(from_node, writer))
@@ -155,7 +163,7 @@ async def proxy_to(address):
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}", writers
 
 
-async def test_a_client_that_has_only_lost_its_connections_keeps_its_locks(tmp_path):
+async def test_a_client_that_has_only_lost_its_connections_keeps_its_locks(tmp_path: pathlib.Path) -> None:
     async with (
         nodes_of({1: "127.0.0.1:0"}, [1], tmp_path) as places,
         proxy_to(places[0].address) as (proxy, connections),
