@@ -220,7 +220,7 @@ impl Command {
 
     /// Checks that `bytes` hold a command of a known format.
     pub fn from_bytes(bytes: Vec<u8>) -> Result<Self, CommandError> {
-        decode(&bytes)?;
+        check(&bytes)?;
         Ok(Self(bytes))
     }
 
@@ -252,6 +252,7 @@ impl Command {
     }
 
     /// The decoded header.
+    #[inline]
     pub fn header(&self) -> Header {
         // Decoding fails only if `of` or `of_client` got a `Keyed` body that is shorter than a key.
         decode(&self.0).unwrap_or_default()
@@ -308,7 +309,25 @@ fn word(bytes: &[u8], at: usize) -> u64 {
 }
 
 /// Reads the header of an encoded command.
+#[inline]
 pub fn decode(bytes: &[u8]) -> Result<Header, CommandError> {
+    let kind = check(bytes)?;
+    let get = |at| word(bytes, at);
+    Ok(Header {
+        kind,
+        origin: get(8),
+        boot: get(16),
+        number: get(24),
+        floor: get(32),
+        timestamp_ns: get(40),
+        wall_ns: get(48),
+        nonce: get(56),
+        client_header: client_header(bytes),
+    })
+}
+
+/// Checks that `bytes` begin with a header of a known format, and returns its kind.
+fn check(bytes: &[u8]) -> Result<CommandKind, CommandError> {
     if bytes.len() < HEADER_LEN {
         return Err(CommandError::Short(bytes.len()));
     }
@@ -327,18 +346,7 @@ pub fn decode(bytes: &[u8]) -> Result<Header, CommandError> {
     if kind == CommandKind::Keyed && bytes.len() < HEADER_LEN + extra + KEY_LEN {
         return Err(CommandError::Field { field: "length", found: bytes.len() as u64 });
     }
-    let get = |at| word(bytes, at);
-    Ok(Header {
-        kind,
-        origin: get(8),
-        boot: get(16),
-        number: get(24),
-        floor: get(32),
-        timestamp_ns: get(40),
-        wall_ns: get(48),
-        nonce: get(56),
-        client_header: client_header(bytes),
-    })
+    Ok(kind)
 }
 
 #[cfg(test)]

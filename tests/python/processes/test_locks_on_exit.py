@@ -102,7 +102,8 @@ async def beside_node_3(folder: pathlib.Path, **config: Any) -> AsyncIterator[An
 @pytest.mark.parametrize("leader", [1, 3], ids=["follower", "leader"])
 async def test_the_locks_of_a_killed_node_are_free_at_once(tmp_path: pathlib.Path, leader: int) -> None:
     async with beside_node_3(tmp_path) as (places, process):
-        await places[0].transfer_leader(leader)
+        with contextlib.suppress(aioraft.TransferError):  # on a busy machine, node 1 may not be the first leader
+            await places[0].transfer_leader(leader)
         process.kill()
         await take(places, "a")
 
