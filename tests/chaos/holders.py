@@ -22,7 +22,7 @@ Step: TypeAlias = tuple[int, int, str, bool]
 
 HELD_PER_S_MIN = 0.5
 TICKS_PER_S_MIN = 0.05
-"""Both minimums are low: no lock is granted without a majority, or until a killed holder's lease has expired."""
+"""Both minimums are low: no lock is granted without a majority, or until a frozen holder's lease has expired."""
 
 
 class Notes:

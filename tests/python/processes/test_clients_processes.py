@@ -139,7 +139,9 @@ HOLDER = """
 import asyncio, sys, aioraft
 
 async def main():
-    async with aioraft.connect(sys.argv[1:], cluster="aioraft.testing") as client, client.lock("one", ttl=1) as grant:
+    config = aioraft.Config(release_locks_on_exit=False)  # as if it ran on another machine
+    client = aioraft.connect(sys.argv[1:], cluster="aioraft.testing", config=config)
+    async with client, client.lock("one", ttl=1) as grant:
         print(grant.token, flush=True)
         await asyncio.get_running_loop().create_future()
 
