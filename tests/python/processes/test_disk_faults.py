@@ -203,6 +203,10 @@ async def test_a_slow_disk_costs_the_others_nothing(tmp_path: pathlib.Path, disk
         assert during["commit"] >= before["commit"] + 1000 or role == "follower"
         disks.mend(f"node-{one.number}")
         assert await own == [1]
+        # The other nodes have committed that proposal, so its answer can come before the fsync has ended.
+        async with asyncio.timeout(DEADLINE_S):
+            while (await one.ask("status"))["fsyncs"] == before["fsyncs"]:
+                pass
         after = await one.ask("report")
         assert after["status"]["fsync_max_ns"] >= SLOW_MS * 1e6
         assert {process.number: process.leaderships[-1] for process in processes.all} == terms
