@@ -28,6 +28,10 @@ pub const PAUSE: Time = 150 * MS;
 /// The average pause in runs whose groups are so busy that leadership is transferred to balance the load.
 pub const BUSY_PAUSE: Time = 15 * MS;
 
+/// The most pending calls of one machine that create or remove groups. Without a limit, busy clients can send more than
+/// a slow cluster commits, and then no call ends in time.
+const TABLE_CALLS_MAX: usize = 4;
+
 /// The length of a lull with few calls, and of the time between two lulls.
 const LULL: Time = 4 * SECOND;
 
@@ -145,6 +149,8 @@ impl World {
                 self.report(machine, &MachineEvent::GroupCalled { group, number: token });
                 let command = Command::new(&token.to_le_bytes());
                 process.groups.inbox.push((group, Proposal { token, command, deadline_ns }));
+            }
+            _ if self.plan.edition >= 28 && self.callers.group_clients.open_table_calls(machine) >= TABLE_CALLS_MAX => {
             }
             _ => {
                 let action = match known {

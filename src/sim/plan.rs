@@ -287,7 +287,7 @@ pub struct Plan {
 
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus still stands for the plan with which it failed.
-pub const EDITION: u32 = 27;
+pub const EDITION: u32 = 28;
 
 impl Plan {
     /// The plan of `seed`.
@@ -1128,6 +1128,7 @@ mod tests {
         assert_eq!(drawn(25), 0x919099561cd2a4aa);
         assert_eq!(drawn(26), drawn(25));
         assert_eq!(drawn(27), drawn(25));
-        assert_eq!(EDITION, 27, "a new edition wants a line of its own here");
+        assert_eq!(drawn(28), drawn(25));
+        assert_eq!(EDITION, 28, "a new edition wants a line of its own here");
     }
 }
