@@ -18,6 +18,7 @@ import aioraft
 from aioraft.objects import Counter
 from core_help import DEADLINE
 from processes import reserved_addresses
+from relay import Relay
 
 pytestmark = [
     pytest.mark.asyncio,
@@ -144,35 +145,17 @@ async def test_the_locks_of_a_killed_client_are_free_at_once_unless_it_has_opted
             assert await is_held(places, "kept")
 
 
-@contextlib.asynccontextmanager
-async def proxy_to(address: str) -> AsyncIterator[tuple[str, list[asyncio.StreamWriter]]]:
-    """Yields the proxy's address, and a list of its connections."""
-    host, port = address.rsplit(":", 1)
-    writers: list[asyncio.StreamWriter] = []
-
-    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(ConnectionError), contextlib.closing(writer):
-            while data := await reader.read(65536):
-                writer.write(data)
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        from_node, to_node = await asyncio.open_connection(host, int(port))
-        writers.extend([writer, to_node])
-        await asyncio.gather(copy(reader, to_node), copy(from_node, writer))
-
-    with contextlib.closing(await asyncio.start_server(serve, "127.0.0.1", 0)) as server:
-        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}", writers
-
-
-async def test_a_client_that_has_only_lost_its_connections_keeps_its_locks(tmp_path: pathlib.Path) -> None:
+async def test_a_client_that_has_only_lost_its_connections_keeps_its_locks(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
+    folder = tmp_path_factory.mktemp("exit")  # a socket's path must be short
     async with (
-        nodes_of({1: "127.0.0.1:0"}, [1], tmp_path) as places,
-        proxy_to(places[0].address) as (proxy, connections),
-        holder("stopped", proxy) as stopped,
+        nodes_of({1: "127.0.0.1:0"}, [1], folder) as places,
+        Relay(folder / "s", places[0].address).running() as relay,
+        holder("stopped", relay.url) as stopped,
     ):
         stopped.send_signal(signal.SIGSTOP)
-        for connection in connections:
-            connection.close()
+        relay.cut()
         async with holder("later", places[0].address) as later:
             later.kill()
             await take(places, "later")
