@@ -20,7 +20,7 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | `_node`, `_client`, `_groups` | `Node`; `Client`; groups, which are further logs on the same nodes |
 | `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
 | `_config`, `_start` | settings, and checks of arguments; how a node binds its address and gets its id |
-| `_entries`, `_leadership`, `_status`, `_metrics` | turn the core's futures and figures into the results of methods |
+| `_entries`, `_leadership`, `_status`, `_metrics` | turn the core's futures and raw data into the results of methods |
 | `_pacing` | keeps calls from blocking the event loop; cancels the body of an `async with` |
 | `_state_machine` | the base class of an application's state, and the comparison of its copies on different nodes |
 | `_snapshots`, `_outcomes` | called by the core: take and restore snapshots; encode results for clients |
@@ -33,7 +33,7 @@ name is used. `_public` has all public names.
 """
 
 from . import _core as _core  # raises ImportError if it is missing or does not support this Python
-from ._importing import lazily as _lazily
+from ._importing import lazy_exports as _lazy_exports
 
 __version__ = "0.1.0"
 
@@ -42,4 +42,4 @@ if TYPE_CHECKING:
     from ._public import *  # noqa: F403
     from ._public import __all__ as __all__
 else:  # hidden from type checkers, which would accept any name after `__getattr__`
-    __getattr__, __dir__ = _lazily(__name__, "._public")
+    __getattr__, __dir__ = _lazy_exports(__name__, "._public")

@@ -1,4 +1,4 @@
-"""The methods of nodes, groups and clients: `Calls`, and its base `Coordinates` for locks, elections and timers.
+"""The methods of nodes, groups and clients: `Calls`, and its base `CoordinationCalls` for locks, elections and timers.
 `ReplicaCalls` has those that only nodes and groups have.
 """
 
@@ -15,9 +15,9 @@ from types import TracebackType
 from typing import Any, ClassVar, Generic, Literal, Self, TypeVar, overload
 
 from . import _core
-from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, seconds_of
+from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, resolve_timeout
 from ._core import Core
-from ._entries import Commits, Data, as_items, key_block, propose_slices, wait_for_room
+from ._entries import Commits, Data, as_items, encode_key, propose_slices, wait_for_room
 from ._errors import (
     ConfigError,
     FatalError,
@@ -27,13 +27,13 @@ from ._errors import (
     RaftError,
     ReadTimeoutError,
     WrongLoopError,
-    kind_of,
-    shown,
+    describe_type,
+    safe_repr,
 )
-from ._leadership import Leadership, LeadershipChanges, Leading, leader_known_to
+from ._leadership import Leadership, LeadershipChanges, Leading, wait_until_leader_known
 from ._metrics import LockMetrics, Metrics
 from ._metrics import from_core as metrics_from_core
-from ._pacing import paced_calls, paced_iterator, paces_itself, pause_after_refusals
+from ._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
 from ._state_machine import StateMachine
 from ._status import Status, from_core, why_no_leader
 from .coordination._holders import (
@@ -50,11 +50,11 @@ from .coordination._timer import Cron, Interval, Missed, Schedule, Timer
 from .objects._objects import Objects
 from .objects._replicated import Replicated
 
-__all__ = ["Calls", "Coordinates", "ReplicaCalls", "wait_uninterrupted"]
+__all__ = ["Calls", "CoordinationCalls", "ReplicaCalls", "wait_uninterrupted"]
 
 
 @paced_calls
-class Coordinates(abc.ABC):
+class CoordinationCalls(abc.ABC):
     """Locks, elections and timers of every `Node`, leader or not, and every `Client`. Their state is replicated.
 
     What these methods have in common:
@@ -85,9 +85,11 @@ class Coordinates(abc.ABC):
     _is_process_ending = False
     """Whether this node or client closes because its process ends. The work under its locks then ends, too."""
     _held: Claims | None = None
+    """The locks that this node or client holds or waits for. Created at the first use."""
 
     @abc.abstractmethod
-    def _answering(self) -> Core: ...
+    def _running_core(self) -> Core:
+        """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
 
     def lock(
         self, name: str, ttl: float = DEFAULT_TTL, timeout: float | None = None, *, note: str | None = None
@@ -105,7 +107,7 @@ class Coordinates(abc.ABC):
         If the lock is lost before the body has ended, `async with` raises `LockLostError`. Without this error, no other
         node held the lock while the body ran, unless the machine's clock had stopped. An exception of the body takes
         precedence. A cancellation from elsewhere is never mistaken for a loss. A loss cancels the task that entered the
-        lock, so do not enter the lock through `asyncio.gather` or `wait_for`. See `Coordinates` for the rest.
+        lock, so do not enter the lock through `asyncio.gather` or `wait_for`. See `CoordinationCalls` for the rest.
 
         When the body begins, this node has applied everything that is before the grant in the log.
 
@@ -146,7 +148,7 @@ class Coordinates(abc.ABC):
         ```
 
         The body runs under a lock: see `lock`, also for `LockLostError`. What `leaders` yields may be outdated when it
-        arrives. See `Coordinates` for the rest.
+        arrives. See `CoordinationCalls` for the rest.
 
         The winner need not be the cluster's Raft leader, which changes more often: see `leading`.
         """
@@ -177,8 +179,8 @@ class Coordinates(abc.ABC):
         two intervals plus 30 days. If a program leaves the loop by `break`, other nodes can take over the timer after
         `ttl` at the latest.
 
-        Raises at once if the node is not running; when it is closed later, the iteration ends. See `Coordinates` for
-        the rest.
+        Raises at once if the node is not running; when it is closed later, the iteration ends. See `CoordinationCalls`
+        for the rest.
         """
         seconds = check_seconds("interval", interval, least=0.001, most=1e9)
         return self._timer(name, Interval(seconds), missed, ttl)
@@ -208,7 +210,9 @@ class Coordinates(abc.ABC):
         Needs the extra `cron`: `ConfigError` without it. All else is as with `every`.
         """
         if not isinstance(tz, datetime.tzinfo):
-            raise ConfigError(f"tz = {shown(tz)}: it must be a time zone, such as zoneinfo.ZoneInfo('Europe/Berlin')")
+            raise ConfigError(
+                f"tz = {safe_repr(tz)}: it must be a time zone, such as zoneinfo.ZoneInfo('Europe/Berlin')"
+            )
         return self._timer(name, Cron(expression, tz), missed, ttl)
 
     async def locks(self, *, limit: int = 1000) -> list[LockHolder]:
@@ -221,21 +225,21 @@ class Coordinates(abc.ABC):
         `NodeClosedError`, `FatalError`.
         """
         if not isinstance(limit, int) or isinstance(limit, bool) or not 1 <= limit <= 1_000_000:
-            raise ConfigError(f"limit = {shown(limit)}: it must be a whole number from 1 to 1000000")
+            raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
         seconds = self._config.read_timeout
         try:
             async with asyncio.timeout(seconds):
-                return [holder_from_core(held) for held in await self._answering().locks(limit)]
+                return [holder_from_core(held) for held in await self._running_core().locks(limit)]
         except TimeoutError as error:
             raise ReadTimeoutError(f"for {seconds} s no node has answered which locks are held") from error
 
     def _timer(self, name: str, schedule: Schedule, missed: Missed, ttl: float) -> Timer:
         if missed not in ("skip", "run"):
-            raise ConfigError(f"missed = {shown(missed)}: it must be 'skip' or 'run'")
+            raise ConfigError(f"missed = {safe_repr(missed)}: it must be 'skip' or 'run'")
         return Timer(self._claims(), check_name(name), schedule, missed=missed, ttl=check_ttl(ttl))
 
     def _claims(self) -> Claims:
-        core = self._answering()
+        core = self._running_core()
         if self._held is None:
             self._held = Claims(core, _core.Claims(core), self._config.propose_timeout, self._session_ttl)
         return self._held
@@ -243,16 +247,16 @@ class Coordinates(abc.ABC):
     def _lock_metrics(self) -> LockMetrics:
         return LockMetrics() if self._held is None else self._held.metrics()
 
-    def _leave_own_locks(self) -> list[str]:
+    def _release_own_locks(self) -> list[str]:
         """Release the locks of the current task, because that task closes this node or client; return their names."""
-        own = [] if self._held is None else self._held.give_up_own()
-        return [*own, *(name for group in self._open_groups() for name in group._leave_own_locks())]
+        own_locks = [] if self._held is None else self._held.release_own()
+        return [*own_locks, *(name for group in self._open_groups() for name in group._release_own_locks())]
 
-    def _open_groups(self) -> Iterable[Coordinates]:
+    def _open_groups(self) -> Iterable[CoordinationCalls]:
         """Return the groups that close together with this node or client."""
         return ()
 
-    async def _leave_locks(self) -> float:
+    async def _release_all_locks(self) -> float:
         """Release all locks, in half of `Config.close_timeout` at most; return how much of that timeout is left."""
         began = time.monotonic()
         if self._held is not None:
@@ -265,7 +269,7 @@ T = TypeVar("T", bound=Replicated)
 
 
 @paced_calls
-class Calls(Coordinates, Generic[R]):
+class Calls(CoordinationCalls, Generic[R]):
     """What a process can do with the cluster, as one of its nodes (`Node`) or as a client (`Client`).
 
     Use it as the type of arguments that can be either: `async def sell(cluster: aioraft.Calls[int]) -> None`. `R` is
@@ -284,7 +288,7 @@ class Calls(Coordinates, Generic[R]):
         if config is None:
             config = Config()
         elif not isinstance(config, Config):
-            raise ConfigError(f"config = {shown(config)}: it must be an aioraft.Config")
+            raise ConfigError(f"config = {safe_repr(config)}: it must be an aioraft.Config")
         self._config = config
         self._propose_timeout = config.propose_timeout
         self._read_timeout = config.read_timeout
@@ -342,34 +346,37 @@ class Calls(Coordinates, Generic[R]):
         except NodeClosedError:
             await core.close(self._config.close_timeout)  # it is closing: wait until it is closed
 
-    def _raise_if_lost(self, own: list[str]) -> None:
-        """Raise `LockLostError` if the task that called `aclose` held locks itself, whose names are in `own`."""
-        if own:
-            raise LockLostError(f"{' and '.join(own)} is lost: the task that holds it has closed {self._who}")
+    def _raise_if_lost(self, own_locks: list[str]) -> None:
+        """Raise `LockLostError` if `own_locks`, the locks of the task that called `aclose`, is not empty."""
+        if own_locks:
+            raise LockLostError(
+                f"{' and '.join(own_locks)} is lost: the task that holds it has closed {self._display_name}"
+            )
 
     async def _begin_to_close(self, spent_s: float = 0.0) -> asyncio.Future[None] | None:
         """Release locks and refuse new calls; return a future that is done when the core is closed.
 
         `spent_s` is subtracted from `Config.close_timeout`: the caller has used these seconds, or needs them itself.
         """
-        left = max(0.0, self._config.close_timeout - spent_s)
+        remaining_s = max(0.0, self._config.close_timeout - spent_s)
         try:
-            left = max(0.0, await self._leave_locks() - spent_s)
-            if unfinished := self._unfinished():
+            remaining_s = max(0.0, await self._release_all_locks() - spent_s)
+            if unfinished := self._background_calls():
                 began = time.monotonic()
-                await asyncio.wait(unfinished, timeout=left)
-                left = max(0.0, left - (time.monotonic() - began))
+                await asyncio.wait(unfinished, timeout=remaining_s)
+                remaining_s = max(0.0, remaining_s - (time.monotonic() - began))
         finally:
-            closed = self._close_core(left)
+            closed = self._close_core(remaining_s)
         return closed
 
-    def _unfinished(self) -> set[asyncio.Task[None]]:
+    def _background_calls(self) -> set[asyncio.Task[None]]:
         """Return the calls of replicated objects that continue although their callers were cancelled."""
         return {call for target in self.objects.values() for call in target._home.unfinished}
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
+        """Refuse new calls, and give pending ones `seconds` to end. Return the core's future; None if not started."""
         if self._held is not None and not self._is_process_ending:
-            self._held.keep()
+            self._held.keep_until_expiry()
         closed = None if self._running is None else self._running.close(seconds)
         self._closing = True  # last, because the calls above raise in the wrong loop, and must then change nothing
         return closed
@@ -405,7 +412,7 @@ class Calls(Coordinates, Generic[R]):
         try:
             core = self._running
             if core is None:
-                raise self._not_running()
+                raise self._not_running_error()
             seconds = self._propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
             if core.full:
                 seconds = await wait_for_room(core, seconds)
@@ -413,9 +420,9 @@ class Calls(Coordinates, Generic[R]):
             if key is None:
                 result = await core.propose_in_task(data, seconds)
             else:
-                result = await core.propose_in_task(data, seconds, key=key_block(key, self._config.key_lifetime))
+                result = await core.propose_in_task(data, seconds, key=encode_key(key, self._config.key_lifetime))
         except Exception:
-            await pause_after_refusals()
+            await pause_after_failures()
             raise
         return result
 
@@ -444,7 +451,7 @@ class Calls(Coordinates, Generic[R]):
         `timeout` applies to all items together; errors and cancellation are as with `propose`.
         """
         core = self._core
-        seconds = seconds_of(timeout, self._propose_timeout)
+        seconds = resolve_timeout(timeout, self._propose_timeout)
         results = await propose_slices(core, as_items(items), seconds, self._config.max_entry_bytes)
         if not return_exceptions:
             failed = [result for result in results if isinstance(result, RaftError)]
@@ -470,9 +477,9 @@ class Calls(Coordinates, Generic[R]):
         """
         if not isinstance(question, (bytes, bytearray, memoryview)):
             raise TypeError(
-                f"query({kind_of(question)}): it must be bytes, a bytearray or a memoryview: encode it first"
+                f"query({describe_type(question)}): it must be bytes, a bytearray or a memoryview: encode it first"
             )
-        seconds = seconds_of(timeout, self._read_timeout)
+        seconds = resolve_timeout(timeout, self._read_timeout)
         return await self._query(bytes(question), seconds, stale=stale)
 
     @abc.abstractmethod
@@ -486,7 +493,7 @@ class Calls(Coordinates, Generic[R]):
 
         `timeout`: seconds, by default `Config.read_timeout`; None waits for ever. Raises `ReadTimeoutError`.
         """
-        seconds = seconds_of(timeout, self._read_timeout)
+        seconds = resolve_timeout(timeout, self._read_timeout)
         return await self._core.read_barrier(seconds)
 
     @paced_iterator
@@ -497,12 +504,12 @@ class Calls(Coordinates, Generic[R]):
         continues it, and None yields only what is applied from now on. Raises `NodeClosedError` or `FatalError` at once
         if the node is not running; when it is closed later, the iteration ends.
         """
-        core = self._answering()
+        core = self._running_core()
         if after is None:
             after = core.applied
         elif not isinstance(after, int) or isinstance(after, bool) or not 0 <= after < 2**64:
             raise ConfigError(
-                f"commits(after={shown(after)}): it must be an index (0 for the beginning), or None for now"
+                f"commits(after={safe_repr(after)}): it must be an index (0 for the beginning), or None for now"
             )
         return Commits(core, after)
 
@@ -524,7 +531,7 @@ class Calls(Coordinates, Generic[R]):
         Raises `NodeClosedError` or `FatalError` at once if the node is not running; when it is closed later, the
         iteration ends.
         """
-        return LeadershipChanges(self._answering())
+        return LeadershipChanges(self._running_core())
 
     async def wait_for_leader(self, *, timeout: float | None = None) -> Leadership:
         """Wait until a leader is known, and return it and its term.
@@ -535,18 +542,18 @@ class Calls(Coordinates, Generic[R]):
         seconds = check_timeout(timeout)
         try:
             async with asyncio.timeout(seconds):
-                return await leader_known_to(core)
+                return await wait_until_leader_known(core)
         except TimeoutError as error:
             raise ReadTimeoutError(
-                f"{self._who} found no leader within {seconds} s: {why_no_leader(self.status())}"
+                f"{self._display_name} found no leader within {seconds} s: {why_no_leader(self.status())}"
             ) from error
 
-    # Figures and settings
+    # Status, metrics and settings
 
     def status(self) -> Status:
         """Return this node's role, indexes and counters. Never waits, and may be called from any thread.
 
-        The figures may be a moment old. After the node has ended, the role is "closed", or "stopped" if it stopped by
+        The values may be a moment old. After the node has ended, the role is "closed", or "stopped" if it stopped by
         itself.
         """
         return from_core(self._core.status())
@@ -568,7 +575,8 @@ class Calls(Coordinates, Generic[R]):
         """The configuration of this node or client."""
         return self._config
 
-    def _where(self) -> str:
+    def _repr_state(self) -> str:
+        """Return the text for `repr`: the address while the node or client runs, otherwise its state."""
         try:
             stopped = None if self._running is None else self._running.stopped
         except WrongLoopError:  # `repr` must work in a debugger of another thread or a forked process
@@ -581,37 +589,37 @@ class Calls(Coordinates, Generic[R]):
 
     @property
     @abc.abstractmethod
-    def _who(self) -> str:
+    def _display_name(self) -> str:
         """How errors name this node or client."""
 
     @property
     def _core(self) -> Core:
-        """The core. Raises if the node is not started. After its end, the core's own methods raise."""
+        """The core. Raises if the node is not started. After the node has ended, the core's own methods raise."""
         if self._running is None:
-            raise self._not_running()
+            raise self._not_running_error()
         return self._running
 
-    def _answering(self) -> Core:
+    def _running_core(self) -> Core:
         """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
         core = self._core
         stopped = core.stopped
         if stopped is not None:
-            refusal = copy.copy(stopped)  # a copy, so that each call has its own traceback
-            if isinstance(refusal, RaftError):
-                refusal.outcome = Outcome.NOT_COMMITTED
-            raise refusal from stopped.__cause__
+            error = copy.copy(stopped)  # a copy, so that each call has its own traceback
+            if isinstance(error, RaftError):
+                error.outcome = Outcome.NOT_COMMITTED
+            raise error from stopped.__cause__
         if self._closing:
-            raise self._not_running()
+            raise self._not_running_error()
         return core
 
-    def _not_running(self) -> NodeClosedError:
+    def _not_running_error(self) -> NodeClosedError:
         if self._closing:
-            return NodeClosedError(f"{self._who} is closed")
-        return NodeClosedError(f"{self._who} is not started: call its start(), or use it as a context manager")
+            return NodeClosedError(f"{self._display_name} is closed")
+        return NodeClosedError(f"{self._display_name} is not started: call its start(), or use it as a context manager")
 
 
 async def wait_uninterrupted(future: asyncio.Future[None]) -> None:
-    """Wait until `future` is done, even if this task is cancelled meanwhile; then raise the cancellation."""
+    """Wait until `future` is done, even if this task is cancelled meanwhile; then re-raise any cancellation."""
     cancelled: asyncio.CancelledError | None = None
     while not future.done():
         try:
@@ -631,7 +639,7 @@ class ReplicaCalls(Calls[R]):
     _state_machine: StateMachine[R]
     _is_group: ClassVar = False
 
-    def _away(self) -> Container[int]:
+    def _unreachable_nodes(self) -> Container[int]:
         """Return the unreachable nodes, for which commands of replicated objects need not wait: see `Caller._voters`.
 
         Only groups have such nodes.
@@ -656,7 +664,7 @@ class ReplicaCalls(Calls[R]):
         return await self._core.snapshot(check_timeout(timeout))
 
     async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any:
-        core = self._answering()
+        core = self._running_core()
         if not stale:
             await core.read_barrier(seconds)
         return self.state_machine.query(question)
@@ -682,7 +690,7 @@ class ReplicaCalls(Calls[R]):
         - `TransferTimeoutError` (also a TimeoutError): the deadline passed; the target may still take over.
         - `NodeClosedError`, `FatalError`.
         """
-        seconds = seconds_of(timeout, self._propose_timeout)
+        seconds = resolve_timeout(timeout, self._propose_timeout)
         return await self._core.transfer_leader(None if to is None else check_id("to", to), seconds)
 
     @paced_iterator
@@ -700,7 +708,7 @@ class ReplicaCalls(Calls[R]):
         Raises `NodeClosedError` or `FatalError` at once if the node is not running; when it is closed later, the
         iteration ends.
         """
-        return Leading(self._answering())
+        return Leading(self._running_core())
 
     # State
 

@@ -7,9 +7,9 @@ import dataclasses
 from collections.abc import Iterable, Mapping
 from typing import TypeAlias
 
-from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_reachable, is_utf8, seconds_of
+from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_reachable, is_utf8, resolve_timeout
 from ._core import Core
-from ._errors import ConfigError, MembershipError, MembershipTimeoutError, ReadTimeoutError, shown
+from ._errors import ConfigError, MembershipError, MembershipTimeoutError, ReadTimeoutError, safe_repr
 from ._pacing import Deadline, paced_calls
 from ._status import Status
 
@@ -18,7 +18,7 @@ __all__ = [
     "Change",
     "ChangesMembers",
     "Demote",
-    "Encoded",
+    "EncodedChange",
     "MemberInfo",
     "MembershipChange",
     "Promote",
@@ -26,12 +26,12 @@ __all__ = [
     "UpdateMember",
     "check_metadata",
     "encode",
-    "members_in",
+    "members_from_status",
 ]
 
 _METADATA_BYTES_MAX = 4096
 
-Encoded: TypeAlias = tuple[str, int, str, dict[str, str] | None]
+EncodedChange: TypeAlias = tuple[str, int, str, dict[str, str] | None]
 """A change as `Core.change_members` takes it: the action, the node's id, its address and its metadata."""
 
 
@@ -116,7 +116,7 @@ class MembershipChange:
     """The members by their ids, as this node knew them when the call ended."""
 
 
-def encode(change: Change) -> Encoded:
+def encode(change: Change) -> EncodedChange:
     match change:
         case AddLearner(id, address, metadata):
             check_reachable("address", address)
@@ -129,13 +129,15 @@ def encode(change: Change) -> Encoded:
             return "remove", check_id("id", id), "", None
         case UpdateMember(id, address, metadata):
             if address is None and metadata is None:
-                raise ConfigError(f"nothing is to change about node {shown(id)}: give an address, metadata, or both")
+                raise ConfigError(
+                    f"nothing is to change about node {safe_repr(id)}: give an address, metadata, or both"
+                )
             if address is not None:
                 check_reachable("address", address)
             return "update", check_id("id", id), address or "", check_metadata(metadata)
         case _:
             raise ConfigError(
-                f"{shown(change)} is not a change of the members: "
+                f"{safe_repr(change)} is not a change of the members: "
                 "give AddLearner, Promote, Demote, Remove or UpdateMember"
             )
 
@@ -143,15 +145,15 @@ def encode(change: Change) -> Encoded:
 def check_metadata(metadata: Mapping[str, str] | None) -> dict[str, str] | None:
     if metadata is None:
         return None
-    wrong = ConfigError(
-        f'metadata = {shown(metadata)}: it must map texts to texts in UTF-8, such as {{"zone": "a"}}, or be None'
+    invalid = ConfigError(
+        f'metadata = {safe_repr(metadata)}: it must map texts to texts in UTF-8, such as {{"zone": "a"}}, or be None'
     )
     if not isinstance(metadata, Mapping):
-        raise wrong
+        raise invalid
     checked: dict[str, str] = {}
     for key, value in metadata.items():
         if not isinstance(key, str) or not isinstance(value, str) or not is_utf8(key + value):
-            raise wrong
+            raise invalid
         checked[key] = value
     size = sum(len(f"{key}{value}".encode()) for key, value in checked.items())
     if size > _METADATA_BYTES_MAX:
@@ -203,7 +205,7 @@ class ChangesMembers(abc.ABC):
         The result may be a moment old; right after `read_barrier` it has all changes that were committed before that
         call. Until the cluster is formed, it has the members that this node was started with.
         """
-        return members_in(self.status())
+        return members_from_status(self.status())
 
     async def add_learner(
         self, id: int, address: str, *, metadata: Mapping[str, str] | None = None, timeout: Timeout = DEFAULT_TIMEOUT
@@ -266,13 +268,13 @@ class ChangesMembers(abc.ABC):
         through a joint configuration, in which majorities of both the old and the new voters must agree. See
         `ChangesMembers` for the rest.
         """
-        core, seconds = self._core, self._seconds(timeout)
-        wanted = list(changes)
-        index, ids = await core.change_members([encode(change) for change in wanted], seconds, force)
-        gone = {change.id for change in wanted if isinstance(change, Remove)}
+        core, seconds = self._core, self._timeout_seconds(timeout)
+        requested = list(changes)
+        index, ids = await core.change_members([encode(change) for change in requested], seconds, force)
+        removed_ids = {change.id for change in requested if isinstance(change, Remove)}
         # Removed members are left out explicitly: if this node was removed, it may have learnt that from the others
         # without applying the change.
-        members = {number: member for number, member in self.members().items() if number not in gone}
+        members = {node_id: member for node_id, member in self.members().items() if node_id not in removed_ids}
         return MembershipChange(index=index, ids=tuple(ids), members=members)
 
     async def replace(
@@ -294,47 +296,47 @@ class ChangesMembers(abc.ABC):
         If the call fails after it has added the new node, the error says so. See `ChangesMembers` for the rest.
         """
         added = AddLearner(check_id("new", new), address, metadata)
-        swapped: list[Change] = [Promote(new), Remove(check_id("old", old))]
+        swap: list[Change] = [Promote(new), Remove(check_id("old", old))]
         if old == new:
             raise ConfigError(f"old = new = {new}: an id is never used again, so the new node needs another one")
-        encode(added)
-        left = Deadline(self._seconds(timeout))
-        members = await self._newest_members(left)
+        encode(added)  # checks the address and the metadata
+        deadline = Deadline(self._timeout_seconds(timeout))
+        members = await self._read_current_members(deadline)
         if old in members and not members[old].votes:
             raise MembershipError(
                 f"only voters can be replaced, and node {old} is a learner: remove it, then add node {new}"
             )
         if new in members:
-            await self.change_members([UpdateMember(new, address, metadata)], timeout=left.seconds())
+            await self.change_members([UpdateMember(new, address, metadata)], timeout=deadline.seconds())
         elif old in members:
-            await self.change_members([added], timeout=left.seconds())
+            await self.change_members([added], timeout=deadline.seconds())
         else:
             raise MembershipError(f"neither node {old} nor node {new} is a member of this cluster: add node {new}")
         try:
-            if not any(member.votes for number, member in members.items() if number != old):
+            if not any(member.votes for node_id, member in members.items() if node_id != old):
                 # `old` is the only voter, so it leads. A leader can be removed only if another voter can take over.
-                await self.change_members(swapped[:1], timeout=left.seconds(), force=force)
-                removed = await self.change_members(swapped[1:], timeout=left.seconds(), force=force)
+                await self.change_members(swap[:1], timeout=deadline.seconds(), force=force)
+                removed = await self.change_members(swap[1:], timeout=deadline.seconds(), force=force)
                 return dataclasses.replace(removed, ids=(new, old))
-            return await self.change_members(swapped, timeout=left.seconds(), force=force)
+            return await self.change_members(swap, timeout=deadline.seconds(), force=force)
         except MembershipError as error:
             raise type(error)(
                 f"{error}; node {new} is a member by now: replace again to continue, or remove it", None
             ) from error
 
-    async def _newest_members(self, left: Deadline) -> dict[int, MemberInfo]:
+    async def _read_current_members(self, deadline: Deadline) -> dict[int, MemberInfo]:
         try:
-            await self._core.read_barrier(left.seconds())
+            await self._core.read_barrier(deadline.seconds())
         except ReadTimeoutError as error:
             raise MembershipTimeoutError(f"nothing has changed: {error}", False) from error
         return self.members()
 
-    def _seconds(self, timeout: Timeout) -> float | None:
-        return seconds_of(timeout, self._config.membership_timeout)
+    def _timeout_seconds(self, timeout: Timeout) -> float | None:
+        return resolve_timeout(timeout, self._config.membership_timeout)
 
 
-def members_in(status: Status) -> dict[int, MemberInfo]:
-    """Return the members that a status names, the node itself included."""
+def members_from_status(status: Status) -> dict[int, MemberInfo]:
+    """Return the members listed in `status`, the node itself included."""
     own = MemberInfo(
         address=status.address,
         votes=status.votes,

@@ -13,14 +13,14 @@ from ._calls import Calls, wait_uninterrupted
 from ._config import Config, check_cluster, check_socket_path, check_timeout, parse_address
 from ._core import Entry
 from ._entries import APPLICATION
-from ._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, shown
+from ._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
 from ._metrics import Metrics
 from ._pacing import paced_calls
 from .coordination._holders import check_seconds
 from .objects._remote import Remote
 from .objects._replicated import Replicated
 
-__all__ = ["Client", "Reader", "ask_host", "connect"]
+__all__ = ["Client", "ResultDecoder", "connect", "query_host"]
 
 if TYPE_CHECKING:
     from ._groups import ClientGroups, RemoteGroup
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 S = TypeVar("S")
 T = TypeVar("T", bound=Replicated)
 
-_UNIX: Final = "unix:"
-_FORMS: Final = "it must be 'host:port' or 'unix:/path/of.sock', or several of them"
+_UNIX_PREFIX: Final = "unix:"
+_ADDRESS_HINT: Final = "it must be 'host:port' or 'unix:/path/of.sock', or several of them"
 
 
 def connect(
@@ -113,16 +113,16 @@ class Client(Calls[Any]):
         to this one. If the call fails or is cancelled, it leaves nothing open; make a new client then.
         """
         if self._closing:
-            raise NodeClosedError(f"{self._who} is closed: connect() makes another one")
+            raise NodeClosedError(f"{self._display_name} is closed: connect() makes another one")
         if self._running is not None:
-            raise RaftError(f"{self._who} has been started already: start it once, or use `async with` alone")
+            raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
         core = self._running = _core.Core.connect(
             loop=asyncio.get_running_loop(),
             addresses=self._addresses,
             cluster=self._cluster,
             session_ttl=self._session_ttl,
             config=self._config,
-            state_machine=Reader(),
+            state_machine=ResultDecoder(),
         )
         try:
             await self._connect(core)
@@ -139,7 +139,8 @@ class Client(Calls[Any]):
                 await core.start()
         except TimeoutError as error:
             raise ReadTimeoutError(
-                f"{self._who} was not connected within {self._timeout:g} s: {core.obstacle or 'no node has answered'}"
+                f"{self._display_name} was not connected within {self._timeout:g} s: "
+                f"{core.obstacle or 'no node has answered'}"
             ) from error
 
     async def aclose(self) -> None:
@@ -151,20 +152,20 @@ class Client(Calls[Any]):
         calls to groups do so after half of it. `aclose` may be called again. If it is cancelled, it stops waiting, but
         the client closes. For a task that holds a lock itself, see `Node.aclose`.
         """
-        own, began = self._leave_own_locks(), time.monotonic()
+        own_locks, began = self._release_own_locks(), time.monotonic()
         self._remote.has_ended = True
         try:
             if self._groups:
                 from ._groups import close_all
 
-                own += await close_all(self._open_groups())
+                own_locks += await close_all(self._open_groups())
         except BaseException:  # the client closes even if this call is cancelled
             self._close_core(self._config.close_timeout)
             raise
         closed = await self._begin_to_close(time.monotonic() - began)
         if closed is not None:
             await closed
-        self._raise_if_lost(own)
+        self._raise_if_lost(own_locks)
 
     def _open_groups(self) -> list[RemoteGroup[Any]]:
         return [group for groups in self._groups for group in groups._connections.all_open()]
@@ -196,9 +197,9 @@ class Client(Calls[Any]):
         for groups in self._groups:
             if (groups._kind, groups._make) == (kind, make):
                 return groups
-        made = ClientGroups(self, kind, make)
-        self._groups.append(made)
-        return made
+        created = ClientGroups(self, kind, make)
+        self._groups.append(created)
+        return created
 
     def metrics(self) -> Metrics:
         """Return counters and measurements of this client's calls. Otherwise as `Node.metrics`."""
@@ -206,45 +207,45 @@ class Client(Calls[Any]):
         return dataclasses.replace(super().metrics(), peers=())
 
     def __repr__(self) -> str:
-        return f"<aioraft.Client of {self._cluster!r}: {self._where()}>"
+        return f"<aioraft.Client of {self._cluster!r}: {self._repr_state()}>"
 
     @property
-    def _who(self) -> str:
+    def _display_name(self) -> str:
         return f"the client of {' and '.join(self._addresses)}"
 
     def _find_object(self, kind: type[T], name: str) -> Replicated:
         return self._remote.find(kind, name)
 
     async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any:
-        return await ask_host(self._answering(), question, seconds, stale=stale)
+        return await query_host(self._running_core(), question, seconds, stale=stale)
 
 
-async def ask_host(core: _core.Core, question: bytes, seconds: float | None, *, stale: bool) -> Any:
+async def query_host(core: _core.Core, question: bytes, seconds: float | None, *, stale: bool) -> Any:
     """Query the state machine of the host, the node that `core` is connected to, and return its answer."""
-    return await _outcomes.answer_of(core.query(question, APPLICATION, stale, seconds))
+    return await _outcomes.await_query(core.query(question, APPLICATION, stale, seconds))
 
 
-class Reader:
+class ResultDecoder:
     """Replaces the state machine in a client's core: decodes the results and answers that the connected node sends."""
 
     def apply(self, entry: Entry) -> Any:
         if entry.kind == APPLICATION:
             return _outcomes.decode(entry.data)
-        return entry.index, _outcomes.written(entry.data)  # the replicated object knows the type, and decodes it
+        return entry.index, _outcomes.unwrap_result(entry.data)  # the replicated object knows the type, and decodes it
 
 
 def _check_addresses(addresses: str | Iterable[str]) -> list[str]:
-    is_one = isinstance(addresses, str) or not isinstance(addresses, Iterable)
-    checked = [_check_address(address) for address in ([addresses] if is_one else addresses)]
+    is_single = isinstance(addresses, str) or not isinstance(addresses, Iterable)
+    checked = [_check_address(address) for address in ([addresses] if is_single else addresses)]
     if not checked:
-        raise ConfigError(f"addresses = {shown(addresses)}: {_FORMS}")
+        raise ConfigError(f"addresses = {safe_repr(addresses)}: {_ADDRESS_HINT}")
     return checked
 
 
 def _check_address(address: object) -> str:
     if not isinstance(address, str) or address.startswith("/"):
-        raise ConfigError(f"addresses = {shown(address)}: {_FORMS}")
-    if address.startswith(_UNIX):
-        return _UNIX + check_socket_path("the address behind 'unix:'", address.removeprefix(_UNIX))
+        raise ConfigError(f"addresses = {safe_repr(address)}: {_ADDRESS_HINT}")
+    if address.startswith(_UNIX_PREFIX):
+        return _UNIX_PREFIX + check_socket_path("the address behind 'unix:'", address.removeprefix(_UNIX_PREFIX))
     parse_address("addresses", address)
     return address

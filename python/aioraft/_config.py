@@ -13,7 +13,7 @@ import warnings
 from collections.abc import Mapping
 from typing import Any, Final, Literal, TypeAlias, TypeGuard
 
-from ._errors import ConfigError, holds_pem, kind_of, shown
+from ._errors import ConfigError, contains_pem, describe_type, safe_repr
 
 __all__ = [
     "DEFAULT_TIMEOUT",
@@ -22,7 +22,7 @@ __all__ = [
     "DefaultTimeout",
     "Timeout",
     "caller_stacklevel",
-    "canonical",
+    "canonical_host",
     "check_cluster",
     "check_data_dir",
     "check_id",
@@ -31,12 +31,12 @@ __all__ = [
     "check_socket_path",
     "check_text",
     "check_timeout",
-    "ip_of",
     "is_loopback",
     "is_short_text",
     "is_utf8",
     "parse_address",
-    "seconds_of",
+    "parse_ip",
+    "resolve_timeout",
     "warn_if_home",
     "warn_if_milliseconds",
 ]
@@ -129,39 +129,39 @@ class Config:
     port."""
 
     def __post_init__(self) -> None:
-        _seconds(self, "election_timeout", least=0.01, most=3600, usual=60)
-        _seconds(self, "heartbeat_interval", least=0.001, most=1200, usual=20)
-        _seconds(self, "propose_timeout", least=0.001, most=1e9, optional=True)
-        _seconds(self, "read_timeout", least=0.001, most=1e9, optional=True)
-        _seconds(self, "membership_timeout", least=0.001, most=1e9, optional=True)
-        _seconds(self, "absence_timeout", least=1, most=1e9, usual=31 * 86_400)
-        _seconds(self, "key_lifetime", least=1, most=1e9, usual=31 * 86_400)
-        _seconds(self, "close_timeout", least=0, most=3600)
-        _count(self, "max_entry_bytes", least=1 * _KIB, most=64 * _MIB)
-        _count(self, "max_pending_proposals", least=1, most=2**31)
-        _count(self, "max_pending_bytes", least=1 * _KIB, most=2**40)
-        _count(self, "max_message_bytes", least=1 * _KIB, most=64 * _MIB)
-        _count(self, "max_inflight_messages", least=1, most=65_536)
-        _count(self, "max_uncommitted_bytes", least=1 * _KIB, most=2**40)
-        _count(self, "max_unapplied_bytes", least=1 * _KIB, most=2**40)
-        _count(self, "entry_cache_bytes", least=0, most=2**40)
-        _count(self, "snapshot_entries", least=1, most=2**40, optional=True)
-        _count(self, "snapshot_bytes", least=1 * _KIB, most=2**50, optional=True)
-        _count(self, "snapshot_trail", least=0, most=2**40)
-        _count(self, "log_bytes", least=4 * _MIB, most=2**50)
-        _count(self, "snapshot_rate", least=1 * _KIB, most=2**40)
-        _count(self, "max_clients", least=0, most=1_000_000)
-        _count(self, "max_clients_per_address", least=0, most=1_000_000)
-        _seconds(self, "handshake_timeout", least=0.1, most=600)
-        for switch in ("release_locks_on_exit", "insecure"):
-            if not isinstance(getattr(self, switch), bool):
-                raise ConfigError(f"Config.{switch} = {shown(getattr(self, switch))}: it must be True or False")
+        _check_seconds_field(self, "election_timeout", least=0.01, most=3600, usual_max=60)
+        _check_seconds_field(self, "heartbeat_interval", least=0.001, most=1200, usual_max=20)
+        _check_seconds_field(self, "propose_timeout", least=0.001, most=1e9, optional=True)
+        _check_seconds_field(self, "read_timeout", least=0.001, most=1e9, optional=True)
+        _check_seconds_field(self, "membership_timeout", least=0.001, most=1e9, optional=True)
+        _check_seconds_field(self, "absence_timeout", least=1, most=1e9, usual_max=31 * 86_400)
+        _check_seconds_field(self, "key_lifetime", least=1, most=1e9, usual_max=31 * 86_400)
+        _check_seconds_field(self, "close_timeout", least=0, most=3600)
+        _check_int_field(self, "max_entry_bytes", least=1 * _KIB, most=64 * _MIB)
+        _check_int_field(self, "max_pending_proposals", least=1, most=2**31)
+        _check_int_field(self, "max_pending_bytes", least=1 * _KIB, most=2**40)
+        _check_int_field(self, "max_message_bytes", least=1 * _KIB, most=64 * _MIB)
+        _check_int_field(self, "max_inflight_messages", least=1, most=65_536)
+        _check_int_field(self, "max_uncommitted_bytes", least=1 * _KIB, most=2**40)
+        _check_int_field(self, "max_unapplied_bytes", least=1 * _KIB, most=2**40)
+        _check_int_field(self, "entry_cache_bytes", least=0, most=2**40)
+        _check_int_field(self, "snapshot_entries", least=1, most=2**40, optional=True)
+        _check_int_field(self, "snapshot_bytes", least=1 * _KIB, most=2**50, optional=True)
+        _check_int_field(self, "snapshot_trail", least=0, most=2**40)
+        _check_int_field(self, "log_bytes", least=4 * _MIB, most=2**50)
+        _check_int_field(self, "snapshot_rate", least=1 * _KIB, most=2**40)
+        _check_int_field(self, "max_clients", least=0, most=1_000_000)
+        _check_int_field(self, "max_clients_per_address", least=0, most=1_000_000)
+        _check_seconds_field(self, "handshake_timeout", least=0.1, most=600)
+        for flag in ("release_locks_on_exit", "insecure"):
+            if not isinstance(getattr(self, flag), bool):
+                raise ConfigError(f"Config.{flag} = {safe_repr(getattr(self, flag))}: it must be True or False")
         if self.tls is not None and not isinstance(self.tls, TLS):
-            raise ConfigError(f"Config.tls = {shown(self.tls)}: it must be an aioraft.TLS, or None")
+            raise ConfigError(f"Config.tls = {safe_repr(self.tls)}: it must be an aioraft.TLS, or None")
         if self.tls is not None and self.insecure:
             raise ConfigError("Config.insecure = True beside tls: with TLS a node may listen anywhere, so leave it out")
         if self.admin_from not in ("localhost", "anywhere"):
-            raise ConfigError(f"Config.admin_from = {shown(self.admin_from)}: it must be 'localhost' or 'anywhere'")
+            raise ConfigError(f"Config.admin_from = {safe_repr(self.admin_from)}: it must be 'localhost' or 'anywhere'")
         if self.election_timeout < 3 * self.heartbeat_interval * (1 - 1e-9):  # 3 * 0.1 is more than 0.3
             raise ConfigError(
                 f"Config.election_timeout = {self.election_timeout!r} is less than three times heartbeat_interval = "
@@ -177,28 +177,28 @@ class Config:
                 )
 
 
-def _seconds(
-    config: Config, field: str, *, least: float, most: float, optional: bool = False, usual: float | None = None
+def _check_seconds_field(
+    config: Config, field: str, *, least: float, most: float, optional: bool = False, usual_max: float | None = None
 ) -> None:
-    """Check a time. Warn if it was probably meant in milliseconds, for example because it is above `usual`."""
+    """Check a duration. Warn if it was probably meant in milliseconds, for example if it is above `usual_max`."""
     value: Any = getattr(config, field)
     if value is None and optional:
         return
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not least <= value <= most:
         raise ConfigError(
-            f"Config.{field} = {shown(value)}: it must be a number of seconds, from {least:g} to {most:g}"
+            f"Config.{field} = {safe_repr(value)}: it must be a number of seconds, from {least:g} to {most:g}"
             f"{', or None' if optional else ''}"
         )
-    warn_if_milliseconds(f"Config.{field}", value, most=usual)
+    warn_if_milliseconds(f"Config.{field}", value, most=usual_max)
 
 
-def _count(config: Config, field: str, *, least: int, most: int, optional: bool = False) -> None:
+def _check_int_field(config: Config, field: str, *, least: int, most: int, optional: bool = False) -> None:
     value: Any = getattr(config, field)
     if value is None and optional:
         return
     if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= most:
         raise ConfigError(
-            f"Config.{field} = {shown(value)}: it must be a whole number{' of bytes' if 'bytes' in field else ''} "
+            f"Config.{field} = {safe_repr(value)}: it must be a whole number{' of bytes' if 'bytes' in field else ''} "
             f"from {least} to {most}{', or None' if optional else ''}"
         )
 
@@ -237,20 +237,20 @@ class TLS:
         for field in ("ca", "cert", "key"):
             value: str | os.PathLike[str] | None = getattr(self, field)
             if isinstance(value, (str, os.PathLike)) and value != "":
-                if holds_pem(str(value)) and not os.path.exists(value):
+                if contains_pem(str(value)) and not os.path.exists(value):
                     raise ConfigError(
                         f"TLS.{field} is the text of a file in PEM form, and must be its path: write it into a file "
                         "that only this process can read"
                     )
                 warn_if_home(f"TLS.{field}", str(value))
             elif value is not None or field == "ca":
-                given = kind_of(value) if value else shown(value)
+                given = describe_type(value) if value else safe_repr(value)
                 raise ConfigError(f"TLS.{field} = {given}: it must be the path of a file in PEM form")
         if (self.cert is None) != (self.key is None):
             missing, given = ("key", "cert") if self.key is None else ("cert", "key")
             raise ConfigError(f"TLS.{missing} is missing: {given} alone is of no use, so give both or neither")
         if self.anonymous not in (None, "client", "read-only"):
-            raise ConfigError(f"TLS.anonymous = {shown(self.anonymous)}: it must be 'client', 'read-only' or None")
+            raise ConfigError(f"TLS.anonymous = {safe_repr(self.anonymous)}: it must be 'client', 'read-only' or None")
 
 
 class DefaultTimeout(enum.Enum):
@@ -277,7 +277,7 @@ Timeout: TypeAlias = float | Literal[DefaultTimeout.AS_IN_CONFIG] | None
 `Config`."""
 
 
-def seconds_of(timeout: Timeout, default: float | None) -> float | None:
+def resolve_timeout(timeout: Timeout, default: float | None) -> float | None:
     """Return `timeout` as `check_timeout` does, or `default` for `DEFAULT_TIMEOUT`."""
     return default if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
 
@@ -286,16 +286,16 @@ def check_timeout(timeout: float | None) -> float | None:
     """Return `timeout` in seconds, or None to wait for ever; raises `ConfigError` for anything else."""
     if timeout is None:
         return None
-    seconds = _number(timeout)
+    seconds = _to_float(timeout)
     if math.isnan(seconds) or seconds < 0:
         raise ConfigError(
-            f"timeout = {shown(timeout)}: it must be a number of seconds, 0 or more, or None to wait for ever"
+            f"timeout = {safe_repr(timeout)}: it must be a number of seconds, 0 or more, or None to wait for ever"
         )
     warn_if_milliseconds("timeout", seconds)
     return None if math.isinf(seconds) else seconds
 
 
-def _number(value: Any) -> float:
+def _to_float(value: Any) -> float:
     if isinstance(value, bool) or not isinstance(value, (int, float)):
         return math.nan
     try:
@@ -304,9 +304,9 @@ def _number(value: Any) -> float:
         return math.inf if value > 0 else -math.inf
 
 
-_NAME = re.compile(r"(?=.{1,253}\Z)(?!-)[A-Za-z0-9_-]{1,63}(\.(?!-)[A-Za-z0-9_-]{1,63})*\.?\Z")
-_PORT = re.compile(r"[0-9]{1,5}\Z")
-_ID = re.compile(r"[1-9][0-9]{0,17}\Z")
+_HOST_NAME_PATTERN = re.compile(r"(?=.{1,253}\Z)(?!-)[A-Za-z0-9_-]{1,63}(\.(?!-)[A-Za-z0-9_-]{1,63})*\.?\Z")
+_PORT_PATTERN = re.compile(r"[0-9]{1,5}\Z")
+_ID_PATTERN = re.compile(r"[1-9][0-9]{0,17}\Z")
 _MAX_ID = 2**63 - 1
 _MAX_TEXT_BYTES = 255
 _SOCKET_PATH_BYTES_MAX = 103 if sys.platform == "darwin" else 107  # the longest that the system accepts
@@ -314,16 +314,16 @@ _SOCKET_PATH_BYTES_MAX = 103 if sys.platform == "darwin" else 107  # the longest
 
 def parse_address(what: str, address: object, *, least_port: int = 1) -> tuple[str, int]:
     """Split "host:port" or "[ipv6]:port"; `what` names the argument in the `ConfigError`."""
-    right = 'it must be "host:port", such as "10.0.0.1:7400", "node-1.example:7400" or "[fd00::1]:7400"'
-    given = f"{what} = {shown(address)}"
+    hint = 'it must be "host:port", such as "10.0.0.1:7400", "node-1.example:7400" or "[fd00::1]:7400"'
+    given = f"{what} = {safe_repr(address)}"
     if not isinstance(address, str):
-        raise ConfigError(f"{given}: {right}")
+        raise ConfigError(f"{given}: {hint}")
     if "/" in address:
-        raise ConfigError(f"{given} has a scheme or a path: {right}")
+        raise ConfigError(f"{given} has a scheme or a path: {hint}")
     host, colon, port = address.rpartition(":")
     if not colon:
-        raise ConfigError(f"{given} has no port: {right}")
-    if not (_PORT.match(port) and least_port <= int(port) <= 65535):
+        raise ConfigError(f"{given} has no port: {hint}")
+    if not (_PORT_PATTERN.match(port) and least_port <= int(port) <= 65535):
         raise ConfigError(f"{given}: the port must be a number from {least_port} to 65535")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -331,31 +331,35 @@ def parse_address(what: str, address: object, *, least_port: int = 1) -> tuple[s
             raise ConfigError(f"{given}: the part in brackets must be an IPv6 address")
     elif _is_ip(host, version=6):
         raise ConfigError(f'{given}: an IPv6 address needs brackets, such as "[{host}]:{port}"')
-    elif not _NAME.match(host) or (host.replace(".", "").isdigit() and not _is_ip(host, version=4)):
-        raise ConfigError(f"{given}: {shown(host)} is neither an IP address nor a host name; {right}")
+    elif not _HOST_NAME_PATTERN.match(host) or (host.replace(".", "").isdigit() and not _is_ip(host, version=4)):
+        raise ConfigError(f"{given}: {safe_repr(host)} is neither an IP address nor a host name; {hint}")
     return host, int(port)
 
 
 def check_reachable(what: str, address: object, *, least_port: int = 1) -> tuple[str, int]:
     """Split `address` like `parse_address`, and check that other nodes can connect to it."""
     host, port = parse_address(what, address, least_port=least_port)
-    found = ip_of(host)
-    if found is None:
+    ip = parse_ip(host)
+    if ip is None:
         return host, port
-    if found.is_unspecified:
+    if ip.is_unspecified:
         raise ConfigError(
-            f"{what} = {shown(address)}: {host} means all addresses of a machine, so no other node can dial "
+            f"{what} = {safe_repr(address)}: {host} means all addresses of a machine, so no other node can dial "
             f'it; name one at which they reach this node, and give listen="{address}" to accept connections on all'
         )
-    if found.is_multicast or str(found) == "255.255.255.255":
-        raise ConfigError(f"{what} = {shown(address)}: {host} is a multicast or broadcast address, not a node's")
+    if ip.is_multicast or str(ip) == "255.255.255.255":
+        raise ConfigError(f"{what} = {safe_repr(address)}: {host} is a multicast or broadcast address, not a node's")
     return host, port
 
 
 def check_id(what: str, value: object) -> int:
     if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= _MAX_ID:
-        hint = f"; {value!r} is a text, the number is {value}" if isinstance(value, str) and _ID.match(value) else ""
-        raise ConfigError(f"{what} = {shown(value)}: a node's id must be a whole number from 1 to 2**63 - 1{hint}")
+        hint = (
+            f"; {value!r} is a text, the number is {value}"
+            if isinstance(value, str) and _ID_PATTERN.match(value)
+            else ""
+        )
+        raise ConfigError(f"{what} = {safe_repr(value)}: a node's id must be a whole number from 1 to 2**63 - 1{hint}")
     return value
 
 
@@ -366,7 +370,7 @@ def check_members(node_id: int, members: Mapping[int, str]) -> dict[int, str]:
     """
     if not isinstance(members, Mapping):
         raise ConfigError(
-            f"members = {shown(members)}: it must map node ids to addresses, "
+            f"members = {safe_repr(members)}: it must map node ids to addresses, "
             'such as {1: "10.0.0.1:7400", 2: "10.0.0.2:7400"}'
         )
     if not members:
@@ -378,19 +382,19 @@ def check_members(node_id: int, members: Mapping[int, str]) -> dict[int, str]:
     owners: dict[tuple[str, int], int] = {}
     for key, address in members.items():
         member = check_id("a key of members", key)
-        is_chosen_later = len(members) == 1 and isinstance(address, str) and address.endswith(":0")
-        host, port = check_reachable(f"members[{member}]", address, least_port=0 if is_chosen_later else 1)
-        where = (canonical(host), port)
-        if where in owners:
+        has_ephemeral_port = len(members) == 1 and isinstance(address, str) and address.endswith(":0")
+        host, port = check_reachable(f"members[{member}]", address, least_port=0 if has_ephemeral_port else 1)
+        endpoint = (canonical_host(host), port)
+        if endpoint in owners:
             raise ConfigError(
-                f"members[{member}] = {shown(address)} is the address of member {owners[where]} as well: "
+                f"members[{member}] = {safe_repr(address)} is the address of member {owners[endpoint]} as well: "
                 "each node needs an address of its own"
             )
-        owners[where] = member
+        owners[endpoint] = member
         checked[member] = address
     if node_id not in checked:
         raise ConfigError(
-            f"id = {node_id} is not in members, which has {shown(sorted(checked))}: "
+            f"id = {node_id} is not in members, which has {safe_repr(sorted(checked))}: "
             "a node is a member of its own cluster"
         )
     return checked
@@ -403,7 +407,7 @@ def check_cluster(name: object) -> str:
 def check_text(what: str, text: object) -> str:
     """Check a name that goes into the log or to other nodes; `what` names the argument in the `ConfigError`."""
     if not is_short_text(text, _MAX_TEXT_BYTES):
-        raise ConfigError(f"{what} = {shown(text)}: it must be 1 to {_MAX_TEXT_BYTES} bytes of text in UTF-8")
+        raise ConfigError(f"{what} = {safe_repr(text)}: it must be 1 to {_MAX_TEXT_BYTES} bytes of text in UTF-8")
     return text
 
 
@@ -414,7 +418,8 @@ def check_data_dir(data_dir: str | os.PathLike[str] | None) -> str | None:
     path = os.fspath(data_dir) if isinstance(data_dir, (str, os.PathLike)) else None
     if not isinstance(path, str) or not path or "\0" in path or not is_utf8(path):
         raise ConfigError(
-            f"data_dir = {shown(data_dir)}: it must be the path of a directory, as text, or None for a log in memory"
+            f"data_dir = {safe_repr(data_dir)}: it must be the path of a directory, as text, or None for a log in "
+            "memory"
         )
     warn_if_home("data_dir", path)
     return os.path.abspath(path)
@@ -432,12 +437,12 @@ def check_socket_path(argument: str, path: str | os.PathLike[str]) -> str:
         warn_if_home(argument, text)
         return text
     raise ConfigError(
-        f"{argument} = {shown(path)}: it must be the path of a Unix socket, such as '/run/app.sock', of "
+        f"{argument} = {safe_repr(path)}: it must be the path of a Unix socket, such as '/run/app.sock', of "
         f"{_SOCKET_PATH_BYTES_MAX} bytes at most"
     )
 
 
-def ip_of(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     """Return the IP address in `host`, or None for a host name. An IPv4-mapped IPv6 address becomes IPv4."""
     try:
         address = ipaddress.ip_address(host)
@@ -449,7 +454,7 @@ def ip_of(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 def is_loopback(host: str) -> bool:
     """Whether `host` is an IP address that only this machine can reach."""
-    address = ip_of(host)
+    address = parse_ip(host)
     return address is not None and address.is_loopback
 
 
@@ -474,7 +479,7 @@ def is_utf8(text: str) -> bool:
     return True
 
 
-def canonical(host: str) -> str:
+def canonical_host(host: str) -> str:
     """Return a normal form of `host`, which is the same for all spellings of one address or name."""
     try:
         return str(ipaddress.ip_address(host))
@@ -484,21 +489,21 @@ def canonical(host: str) -> str:
 
 def warn_if_home(what: str, path: str) -> None:
     """Warn if `path` begins with `~`, which a shell would have replaced by the home directory."""
-    meant = os.path.expanduser(path)
-    if meant != path:
+    expanded = os.path.expanduser(path)
+    if expanded != path:
         warnings.warn(
-            f"{what} = {shown(path)} begins with a folder called {path.split('/', 1)[0]!r}: write {meant} if the home "
-            "directory was meant",
+            f"{what} = {safe_repr(path)} begins with a folder called {path.split('/', 1)[0]!r}: write {expanded} if "
+            "the home directory was meant",
             stacklevel=caller_stacklevel(),
         )
 
 
-_PACKAGE: Final = os.path.dirname(os.path.abspath(__file__)) + os.sep
+_PACKAGE_DIR: Final = os.path.dirname(os.path.abspath(__file__)) + os.sep
 
 # Multiples of 500, such as 1000, 2500 and 30000, are common in milliseconds and rare in seconds, except for whole
 # hours.
-_STEP: Final = 500
-_MOST: Final = 300_000
+_MILLISECONDS_STEP: Final = 500
+_MILLISECONDS_MAX: Final = 300_000
 _HOUR_S: Final = 3600
 _DAY_S: Final = 24 * _HOUR_S
 
@@ -509,10 +514,15 @@ def warn_if_milliseconds(what: str, seconds: float, *, most: float | None = None
     With `most`, a whole number of days causes no warning; without it, a whole number of hours causes none.
     """
     if most is None:
-        is_strange = _STEP <= seconds <= _MOST and seconds % _STEP == 0 and seconds % _HOUR_S != 0
+        looks_like_ms = (
+            _MILLISECONDS_STEP <= seconds <= _MILLISECONDS_MAX
+            and seconds % _MILLISECONDS_STEP == 0
+            and seconds % _HOUR_S != 0
+        )
     else:
-        is_strange = seconds > most and (seconds % _DAY_S != 0 or seconds >= 1000 * _DAY_S)  # whole days are intended
-    if is_strange:
+        # A whole number of days is probably intended.
+        looks_like_ms = seconds > most and (seconds % _DAY_S != 0 or seconds >= 1000 * _DAY_S)
+    if looks_like_ms:
         means = f"{what} = {seconds:.9g} means {seconds:.9g} seconds"
         warnings.warn(f"{means}: write {seconds / 1000:.9g} if milliseconds were meant", stacklevel=caller_stacklevel())
 
@@ -521,7 +531,8 @@ def caller_stacklevel() -> int:
     """Return the `stacklevel` with which `warnings.warn` names the first caller outside of aioraft."""
     level, frame = 0, sys._getframe(1)
     while frame.f_back is not None and (
-        frame.f_code.co_filename.startswith(_PACKAGE) or frame.f_code.co_filename == "<string>"  # a dataclass' __init__
+        frame.f_code.co_filename.startswith(_PACKAGE_DIR)
+        or frame.f_code.co_filename == "<string>"  # a dataclass' __init__
     ):
         level, frame = level + 1, frame.f_back
     return level + 1

@@ -18,8 +18,8 @@ from ._errors import (
     ProposalTooLargeError,
     RaftError,
     ReentrantCallError,
-    kind_of,
-    shown,
+    describe_type,
+    safe_repr,
 )
 from ._pacing import paced_call
 
@@ -34,7 +34,7 @@ __all__ = [
     "Commits",
     "Data",
     "as_items",
-    "key_block",
+    "encode_key",
     "propose_slices",
     "wait_for_room",
 ]
@@ -49,21 +49,22 @@ OBJECT: Final = 4
 TIME: Final = 5
 """The kind of an entry that advances replicated time."""
 NOTE: Final = TIME
-"""The kind of a note from one node to all others. A note is a `TIME` entry that has data."""
+"""The kind of a *note*: a `TIME` entry with data, in which a node sends all others its state digests, or the commands
+that its replicated objects have."""
 
 # A long list is proposed in slices, so that the limits on pending proposals also hold within one call.
 _SLICE_ITEMS = 1024
 _SLICE_BYTES = 1024 * 1024
 
 
-def key_block(key: str, lifetime: float) -> bytes:
+def encode_key(key: str, lifetime: float) -> bytes:
     """Return the bytes that precede a command in its entry: a digest of `key`, and how long the cluster remembers it.
 
     Raises TypeError. If two keys had the same digest, the second command would be lost. With 128 bits, that is
     practically impossible.
     """
     if not isinstance(key, str):
-        raise TypeError(f"key = {shown(key)}: it must be a string, such as an order's number; nothing was proposed")
+        raise TypeError(f"key = {safe_repr(key)}: it must be a string, such as an order's number; nothing was proposed")
     digest = hashlib.blake2b(key.encode("utf-8", "surrogatepass"), digest_size=16).digest()
     return digest + round(lifetime * 1e9).to_bytes(8, "little")
 
@@ -72,14 +73,14 @@ def as_items(items: Iterable[Data]) -> list[Data]:
     """Return `items` as a list; raises TypeError, naming the item, if one of them is not bytes."""
     if isinstance(items, (str, bytes, bytearray, memoryview)) or not isinstance(items, Iterable):
         raise TypeError(
-            f"propose_many(items = {kind_of(items)}): it takes several commands, such as [b'one', b'two']; "
+            f"propose_many(items = {describe_type(items)}): it takes several commands, such as [b'one', b'two']; "
             "propose() takes a single one"
         )
     listed = list(items)
-    for place, item in enumerate(listed):
+    for position, item in enumerate(listed):
         if not isinstance(item, (bytes, bytearray, memoryview)):
             raise TypeError(
-                f"propose_many: items[{place}] is {kind_of(item)}, not bytes, a bytearray or a memoryview: "
+                f"propose_many: items[{position}] is {describe_type(item)}, not bytes, a bytearray or a memoryview: "
                 "encode it first, such as with str.encode or json.dumps(...).encode(); nothing was proposed"
             )
     return listed
@@ -103,9 +104,9 @@ async def wait_for_room(core: Core, timeout: float | None) -> float | None:
 
 async def propose_slices(core: Core, items: list[Data], timeout: float | None, max_entry_bytes: int) -> list[Any]:
     """Propose `items`, and wait for room where necessary; return a result or exception for each."""
-    slices = _slices(items, max_entry_bytes)
+    slices = _split_into_slices(items, max_entry_bytes)
     loop = asyncio.get_running_loop()
-    end = math.inf if timeout is None else loop.time() + timeout
+    deadline = math.inf if timeout is None else loop.time() + timeout
     sent: list[asyncio.Future[list[Any]]] = []
     unsent: list[RaftError] = []
     try:
@@ -113,11 +114,11 @@ async def propose_slices(core: Core, items: list[Data], timeout: float | None, m
             if unsent:
                 unsent += unsent[:1] * len(part)
                 continue
-            left = None if timeout is None else max(0.0, end - loop.time())
+            remaining_s = None if timeout is None else max(0.0, deadline - loop.time())
             try:
                 if core.full:
-                    left = await wait_for_room(core, left)
-                sent.append(core.propose_many(part, left))
+                    remaining_s = await wait_for_room(core, remaining_s)
+                sent.append(core.propose_many(part, remaining_s))
             except (ProposalTimeoutError, NodeClosedError, FatalError) as error:
                 if not sent:
                     raise
@@ -131,7 +132,7 @@ async def propose_slices(core: Core, items: list[Data], timeout: float | None, m
             future.cancel()  # changes nothing unless this call was cancelled
 
 
-def _slices(items: list[Data], max_entry_bytes: int) -> list[list[Data]]:
+def _split_into_slices(items: list[Data], max_entry_bytes: int) -> list[list[Data]]:
     if len(items) <= _SLICE_ITEMS and sum(map(len, items)) <= _SLICE_BYTES:
         return [items] if items else []
     # The core refuses a slice as a whole. All items are checked first, so that the whole call can be refused.
@@ -167,10 +168,10 @@ class Commits(AsyncIterator["Entry"]):
 
     def __init__(self, core: Core, after: int) -> None:
         self._core = core
-        self._through = after  # every entry up to this index was returned, or is in `_buffer`
+        self._fetched_index = after  # every entry up to this index was returned, or is in `_buffer`
         self._position = after
         self._buffer: list[Entry] = []  # reversed: the next one is at the end
-        self._reading = False
+        self._is_reading = False
 
     @property
     def position(self) -> int:
@@ -190,7 +191,7 @@ class Commits(AsyncIterator["Entry"]):
             self._buffer = await self._fetch()
             self._buffer.reverse()
         entry = self._buffer.pop()
-        self._position = entry.index if self._buffer else self._through
+        self._position = entry.index if self._buffer else self._fetched_index
         return entry
 
     def batches(self) -> AsyncIterator[list[Entry]]:
@@ -202,25 +203,25 @@ class Commits(AsyncIterator["Entry"]):
         self._buffer = []
         while not batch:
             batch = await self._fetch()
-        self._position = self._through
+        self._position = self._fetched_index
         return batch
 
     @paced_call
     async def _fetch(self) -> list[Entry]:
-        """Wait until entries after `_through` are applied, and read some. The result is empty if none has a command."""
-        if self._reading:
+        """Wait until entries after `_fetched_index` are applied, and read some: [] if none has a command."""
+        if self._is_reading:
             raise ReentrantCallError("two tasks read from the same commits() at once: make one for each")
-        self._reading = True
+        self._is_reading = True
         try:
-            if self._core.applied <= self._through:
-                await self._core.wait_applied(self._through)
-            entries, through = await self._core.read_applied(self._through, _READ_BYTES)
+            if self._core.applied <= self._fetched_index:
+                await self._core.wait_applied(self._fetched_index)
+            entries, through = await self._core.read_applied(self._fetched_index, _READ_BYTES)
         except NodeClosedError:
             raise StopAsyncIteration from None
         finally:
-            self._reading = False
+            self._is_reading = False
         # No await from here on, so that each entry is either returned or still after the cursor.
-        self._through = max(self._through, through)
+        self._fetched_index = max(self._fetched_index, through)
         return entries
 
 

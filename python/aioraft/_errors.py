@@ -64,34 +64,34 @@ __all__ = [
     "TransferError",
     "TransferTimeoutError",
     "WrongLoopError",
-    "holds_pem",
-    "kind_of",
-    "shown",
+    "contains_pem",
+    "describe_type",
+    "safe_repr",
 ]
 
-_SHOWN_MAX = 200
+_REPR_CHARS_MAX = 200
 
 _PEM: Final = re.compile(r"-----(BEGIN|END)|\bM[A-Z][A-Za-z0-9+/]{60,}")
 """The BEGIN and END lines of a PEM file, or base64 text as at the beginning of every key and certificate."""
 
 
-def shown(value: object) -> str:
+def safe_repr(value: object) -> str:
     """Return `repr(value)` for an error message: shortened, without keys and certificates, and never raising."""
     try:
         text = repr(value)
     except Exception:  # such as an int of thousands of digits
         text = f"<{type(value).__name__}>"
-    if holds_pem(text):
+    if contains_pem(text):
         return f"<{type(value).__name__} with a key or certificate in it>"
-    return text if len(text) <= _SHOWN_MAX else f"{text[:_SHOWN_MAX]}..."
+    return text if len(text) <= _REPR_CHARS_MAX else f"{text[:_REPR_CHARS_MAX]}..."
 
 
-def holds_pem(text: str) -> bool:
+def contains_pem(text: str) -> bool:
     """Whether `text` contains a part of a PEM file, which no message may show."""
     return _PEM.search(text) is not None
 
 
-def kind_of(value: object) -> str:
+def describe_type(value: object) -> str:
     """Return the type of `value`, such as "an int", for errors that must not show commands or state."""
     name = type(value).__name__
     return f"{'an' if name[:1].lower() in 'aeiou' else 'a'} {name}"

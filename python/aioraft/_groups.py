@@ -16,9 +16,9 @@ from weakref import WeakValueDictionary
 
 from . import _core
 from ._calls import Calls, ReplicaCalls, wait_uninterrupted
-from ._changes import members_in
-from ._client import Reader, ask_host
-from ._config import DEFAULT_TIMEOUT, Timeout, check_text, seconds_of
+from ._changes import members_from_status
+from ._client import ResultDecoder, query_host
+from ._config import DEFAULT_TIMEOUT, Timeout, check_text, resolve_timeout
 from ._errors import (
     AppliedWithoutResultError,
     ConfigError,
@@ -27,10 +27,10 @@ from ._errors import (
     NodeClosedError,
     OutcomeUnknownError,
     RaftError,
-    shown,
+    safe_repr,
 )
 from ._metrics import GroupMetrics
-from ._pacing import Slices, paced_calls
+from ._pacing import JobQueue, paced_calls
 from ._state_machine import ComparedMachine, StateMachine, _overrides, claim, has_batch, has_snapshot, is_claimed
 from ._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
 from .objects._objects import Objects
@@ -51,11 +51,11 @@ __all__ = [
     "Groups",
     "NodeGroups",
     "RemoteGroup",
+    "check_group_id",
     "check_state",
-    "checked_id",
     "close_all",
     "make_state",
-    "within",
+    "outcome_timeout",
 ]
 
 S = TypeVar("S")
@@ -66,7 +66,7 @@ STATE: Final = "state"
 _REPLICAS_MAX: Final = 64
 
 _SESSION_TTL_S: Final = 60.0
-"""The time to live of a node's session with a group on other nodes. No lease in that group may be longer."""
+"""The time to live of a node's session with a remote group. No lease in that group may be longer."""
 
 _log = logging.getLogger("aioraft.groups")
 
@@ -131,26 +131,26 @@ class Group(ReplicaCalls[Any], Generic[S]):
 
     def members(self) -> dict[int, MemberInfo]:
         """Return the nodes that have a copy of the group, as `Node.members` does for the cluster."""
-        cluster, group = self._node.members(), members_in(self.status())
+        cluster, group = self._node.members(), members_from_status(self.status())
         if not any(member.votes for member in group.values()):
             return cluster  # the group was just created, and its status has no voters yet
         return {
-            number: dataclasses.replace(member, votes=group[number].votes)
-            for number, member in cluster.items()
-            if number in group
+            node_id: dataclasses.replace(member, votes=group[node_id].votes)
+            for node_id, member in cluster.items()
+            if node_id in group
         }
 
     def _leads(self) -> bool:
         return self._core.leads
 
     def __repr__(self) -> str:
-        return f"<aioraft.Group {self._name!r} of {self._kind!r}: {self._where()}>"
+        return f"<aioraft.Group {self._name!r} of {self._kind!r}: {self._repr_state()}>"
 
-    def _away(self) -> set[int]:
+    def _unreachable_nodes(self) -> set[int]:
         return {peer.id for peer in self._node.status().peers if not peer.connected}
 
     @property
-    def _who(self) -> str:
+    def _display_name(self) -> str:
         return f"group {self._name!r} of {self._kind!r}"
 
 
@@ -164,14 +164,14 @@ class Groups(Generic[S]):
         self._kind = kind
         self._make = make
         self._replicas = replicas
-        self._elsewhere: dict[str, int] = {}
+        self._remote_ids: dict[str, int] = {}
         """The ids of groups of which only other nodes have copies, by their names."""
-        self._leaving: dict[str, int] = {}
+        self._leaving_ids: dict[str, int] = {}
         """The ids of groups whose copies are moving away from this node. `open` does not return these copies: a call
         would fail when the move ends."""
         self._connections: Connections[S] | None = None
         self._open: dict[str, Group[S]] = {}
-        self._stateless: dict[str, int] = {}
+        self._uninitialized_ids: dict[str, int] = {}
         """The ids of groups whose state is not made yet, by their names. States are made a few at a time, because a
         node may start with thousands of groups."""
         self._failed: dict[str, Exception] = {}
@@ -191,21 +191,21 @@ class Groups(Generic[S]):
         - `OutcomeUnknownError` (also a TimeoutError): the deadline passed; the group may be created. Call `open` again.
         - `NodeClosedError`, `FatalError`.
         """
-        self._check(name)
-        seconds = seconds_of(timeout, self._node_groups.node.config.propose_timeout)
-        async with within(seconds, f"{self._kind} {name!r} may still be created: call open() again"):
+        self._check_name(name)
+        seconds = resolve_timeout(timeout, self._node_groups.node.config.propose_timeout)
+        async with outcome_timeout(seconds, f"{self._kind} {name!r} may still be created: call open() again"):
             while True:
                 core = self._node_groups.core  # raises if the node has ended, also for a group that exists
                 if self._replicas:
                     await self._node_groups.catch_up()
-                group = None if name in self._leaving else self._get(name)
-                if group is not None or (group := await self._get_elsewhere(name)) is not None:
+                group = None if name in self._leaving_ids else self._get(name)
+                if group is not None or (group := await self._get_remote(name)) is not None:
                     return group
                 if (error := self._failed.get(name)) is not None:
                     cause = error.__cause__ or error
                     raise ConfigError(f"{self._kind} {name!r} has no state on this node: {error}") from cause
                 with contextlib.suppress(AppliedWithoutResultError):
-                    checked_id(await core.create(self._kind, name, self._replicas))
+                    check_group_id(await core.create(self._kind, name, self._replicas))
 
     async def remove(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
         """Remove the group called `name` with its whole state, on all nodes. Does nothing if there is none.
@@ -215,9 +215,9 @@ class Groups(Generic[S]):
 
         `timeout` and errors are as with `open`.
         """
-        self._check(name)
-        seconds = seconds_of(timeout, self._node_groups.node.config.propose_timeout)
-        async with within(seconds, f"{self._kind} {name!r} may still be removed: call remove() again"):
+        self._check_name(name)
+        seconds = resolve_timeout(timeout, self._node_groups.node.config.propose_timeout)
+        async with outcome_timeout(seconds, f"{self._kind} {name!r} may still be removed: call remove() again"):
             with contextlib.suppress(AppliedWithoutResultError):
                 await self._node_groups.core.remove(self._kind, name)
 
@@ -229,52 +229,52 @@ class Groups(Generic[S]):
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the names of all groups of this kind that this node knows."""
-        return iter([*self._open, *self._stateless, *self._elsewhere])
+        return iter([*self._open, *self._uninitialized_ids, *self._remote_ids])
 
     def __len__(self) -> int:
-        return len(self._open) + len(self._stateless) + len(self._elsewhere)
+        return len(self._open) + len(self._uninitialized_ids) + len(self._remote_ids)
 
     def __contains__(self, name: object) -> bool:
-        return name in self._open or name in self._stateless or name in self._elsewhere
+        return name in self._open or name in self._uninitialized_ids or name in self._remote_ids
 
     def __repr__(self) -> str:
         return f"<aioraft.Groups {self._kind!r}: {len(self)}>"
 
-    def _check(self, name: object) -> None:
+    def _check_name(self, name: object) -> None:
         check_text("the name of a group", name)
 
     def _get(self, name: str) -> Group[S] | None:
         self._make_state(name)
         return self._open.get(name)
 
-    async def _get_elsewhere(self, name: str) -> Group[S] | None:
-        """Return a group of which this node keeps no copy, if there is one."""
-        group_id = self._elsewhere.get(name) or self._leaving.get(name)
+    async def _get_remote(self, name: str) -> Group[S] | None:
+        """Connect to a group of which this node keeps no copy. Return None if there is no such group."""
+        group_id = self._remote_ids.get(name) or self._leaving_ids.get(name)
         if group_id is None:
             return None
         node = self._node_groups.node
         if self._connections is None:
             self._connections = Connections(node, _SESSION_TTL_S, self._kind, self._make)
         addresses = [peer.address for peer in node.status().peers]
-        if name in self._leaving and (own := node.members().get(node.id)) is not None:
+        if name in self._leaving_ids and (own := node.members().get(node.id)) is not None:
             addresses.insert(0, own.address)  # the new copies may not have caught up yet
         return await self._connections.get(name, group_id, [address for address in addresses if address])
 
-    def _record(self, group_id: int, found: _Found) -> list[Callable[[], None]]:
+    def _record(self, group_id: int, row: _TableRow) -> list[Callable[[], None]]:
         """Record a group, and whether this node has a copy. Return the jobs that make its state."""
-        name = found.name
-        if not found.is_here:
+        name = row.name
+        if not row.has_copy:
             self._forget(name)
-            self._elsewhere[name] = group_id
+            self._remote_ids[name] = group_id
             return []
-        self._elsewhere.pop(name, None)
-        if found.is_leaving:
-            self._leaving[name] = group_id
+        self._remote_ids.pop(name, None)
+        if row.is_leaving:
+            self._leaving_ids[name] = group_id
         else:
-            self._leaving.pop(name, None)
+            self._leaving_ids.pop(name, None)
         if name in self._open or name in self._failed:
             return []
-        self._stateless[name] = group_id
+        self._uninitialized_ids[name] = group_id
         return [functools.partial(self._make_state, name)]
 
     def _all_open(self) -> list[Group[S]]:
@@ -285,7 +285,7 @@ class Groups(Generic[S]):
 
     def _make_state(self, name: str) -> None:
         """Make the state of a group, unless that was done."""
-        group_id = self._stateless.pop(name, None)
+        group_id = self._uninitialized_ids.pop(name, None)
         if group_id is None:
             return
         try:
@@ -299,18 +299,18 @@ class Groups(Generic[S]):
 
     def _forget(self, name: str) -> None:
         self._open.pop(name, None)
-        self._stateless.pop(name, None)
+        self._uninitialized_ids.pop(name, None)
         self._failed.pop(name, None)
-        self._elsewhere.pop(name, None)
-        self._leaving.pop(name, None)
+        self._remote_ids.pop(name, None)
+        self._leaving_ids.pop(name, None)
 
 
-class _Found(NamedTuple):
+class _TableRow(NamedTuple):
     """A group in the cluster's table."""
 
     kind: str
     name: str
-    is_here: bool
+    has_copy: bool
     """Whether this node has a copy."""
     is_leaving: bool
     """Whether that copy is moving to another node."""
@@ -322,25 +322,25 @@ class NodeGroups:
     def __init__(self, node: Node[Any]) -> None:
         self.node = node
         self._core: _core.Groups | None = None
-        self._slices: Slices | None = None
+        self._slices: JobQueue | None = None
         self._kinds: dict[str, Groups[Any]] = {}
-        self._found: dict[int, _Found] = {}
-        """All groups, by their ids."""
+        self._table: dict[int, _TableRow] = {}
+        """This node's view of the cluster's table of groups, by their ids."""
         self._has_caught_up = False
 
     def attach(self, core: Core) -> None:
         """Called by the node once it runs."""
         self._core = _core.Groups(core)
-        self._slices = Slices(asyncio.get_running_loop())
-        self._core.follow(self._changed)
+        self._slices = JobQueue(asyncio.get_running_loop())
+        self._core.follow(self._on_group_changed)
         for kind, groups in self._kinds.items():
             self._core.offer(kind, groups._replicas)
 
     @property
     def core(self) -> _core.Groups:
-        self.node._answering()
+        self.node._running_core()
         if self._core is None:
-            raise self.node._not_running()
+            raise self.node._not_running_error()
         return self._core
 
     async def catch_up(self) -> None:
@@ -357,18 +357,18 @@ class NodeGroups:
         if kind in self._kinds:
             raise ConfigError(f"groups({kind!r}) was called before: keep what it returned")
         if not callable(make):
-            raise ConfigError(f"make = {shown(make)}: it must return the state of a new group, as a class does")
+            raise ConfigError(f"make = {safe_repr(make)}: it must return the state of a new group, as a class does")
         if replicas is not None and (type(replicas) is not int or not 1 <= replicas <= _REPLICAS_MAX):
             raise ConfigError(
-                f"replicas = {shown(replicas)}: it must be a whole number from 1 to {_REPLICAS_MAX}, or None for a "
+                f"replicas = {safe_repr(replicas)}: it must be a whole number from 1 to {_REPLICAS_MAX}, or None for a "
                 "copy on every node"
             )
         groups = self._kinds[kind] = Groups(self, kind, make, replicas or 0)
         if self._core is not None:
             with contextlib.suppress(NodeClosedError, FatalError):
                 self._core.offer(kind, groups._replicas)
-        of_kind = [(group_id, found) for group_id, found in self._found.items() if found.kind == kind]
-        self._make_states([job for group_id, found in of_kind for job in groups._record(group_id, found)])
+        rows = [(group_id, row) for group_id, row in self._table.items() if row.kind == kind]
+        self._make_states([job for group_id, row in rows for job in groups._record(group_id, row)])
         return groups
 
     def start(self, group: Group[S], group_id: int) -> Group[S]:
@@ -378,7 +378,7 @@ class NodeGroups:
         compared.copies.node = self.node.id
         core = group._running = self.core.open(
             group_id,
-            group._who,
+            group._display_name,
             compared,
             has_batch(machine),
             has_snapshot(machine),
@@ -398,20 +398,20 @@ class NodeGroups:
         if search != "":
             check_text("search", search)
         if order not in ORDERS:
-            raise ConfigError(f"order = {shown(order)}: it must be 'name', 'size' or 'rate'")
+            raise ConfigError(f"order = {safe_repr(order)}: it must be 'name', 'size' or 'rate'")
         if not isinstance(limit, int) or isinstance(limit, bool) or not 1 <= limit <= 1_000_000:
-            raise ConfigError(f"limit = {shown(limit)}: it must be a whole number from 1 to 1000000")
-        rows, found = await self.core.table(kind or "", search, order, limit)
-        return [group_info_from_core(row, self.node.id) for row in rows], found
+            raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
+        rows, total = await self.core.table(kind or "", search, order, limit)
+        return [group_info_from_core(row, self.node.id) for row in rows], total
 
     def metrics(self) -> tuple[GroupMetrics, ...]:
         """Return the metrics for each kind of group. Any thread may call this."""
 
-        def of_kind(groups: Groups[Any]) -> GroupMetrics:
+        def metrics_of(groups: Groups[Any]) -> GroupMetrics:
             led = sum(group._leads() for group in list(groups._open.values()))
             return GroupMetrics(kind=groups._kind, known=len(groups), led=led)
 
-        return tuple(of_kind(groups) for groups in list(self._kinds.values()))
+        return tuple(metrics_of(groups) for groups in list(self._kinds.values()))
 
     def __iter__(self) -> Iterator[Group[Any]]:
         """Iterate over the groups that this node uses."""
@@ -429,41 +429,45 @@ class NodeGroups:
         if self._slices is not None:
             self._slices.add(jobs)
 
-    def _changed(self, group_id: int, kind: str | None, name: str | None, is_here: bool, is_leaving: bool) -> None:
+    def _on_group_changed(
+        self, group_id: int, kind: str | None, name: str | None, has_copy: bool, is_leaving: bool
+    ) -> None:
         """Called by the core when a group was created or removed, or when its copy moves here or away."""
         if kind is not None and name is not None:
-            self._found[group_id] = _Found(kind, name, is_here, is_leaving)
+            self._table[group_id] = _TableRow(kind, name, has_copy, is_leaving)
             if kind in self._kinds:
-                self._make_states(self._kinds[kind]._record(group_id, self._found[group_id]))
-        elif (found := self._found.pop(group_id, None)) is not None and found.kind in self._kinds:
-            self._kinds[found.kind]._forget(found.name)
+                self._make_states(self._kinds[kind]._record(group_id, self._table[group_id]))
+        elif (row := self._table.pop(group_id, None)) is not None and row.kind in self._kinds:
+            self._kinds[row.kind]._forget(row.name)
 
 
-def checked_id(group_id: int) -> int:
-    """Return `group_id`, a result of `_core.Groups.create`. Raise `ConfigError` for 0: there are too many groups."""
+def check_group_id(group_id: int) -> int:
+    """Return `group_id`, a result of `_core.Groups.create`. Raise `ConfigError` for 0, which means too many groups."""
     if group_id == 0:
         raise ConfigError("the cluster has 10,000 groups already: remove some")
     return group_id
 
 
 def make_state(make: Callable[[], S]) -> S:
-    """Return a new state, which the user's function makes."""
+    """Call the application's `make`, and return the new state. Raises `ConfigError` if `make` raises."""
     try:
         return make()
     except Exception as error:
-        raise ConfigError(f"`make` raised {shown(error)}: see the cause") from error
+        raise ConfigError(f"`make` raised {safe_repr(error)}: see the cause") from error
 
 
 def check_state(state: object) -> None:
     """Raise `ConfigError` unless `make` has returned the state of a new group."""
     if not isinstance(state, (Replicated, StateMachine)):
         raise ConfigError(
-            f"`make` returned {shown(state)}: it must return an instance of a subclass of aioraft.Replicated or "
+            f"`make` returned {safe_repr(state)}: it must return an instance of a subclass of aioraft.Replicated or "
             "aioraft.StateMachine"
         )
-    made = cast(Any, state)
-    if is_claimed(made) if isinstance(state, StateMachine) else made._home is not UNATTACHED:
-        raise ConfigError(f"`make` returned {shown(made)}, which is in use already: it must make a new state each time")
+    untyped = cast(Any, state)
+    if is_claimed(untyped) if isinstance(state, StateMachine) else untyped._home is not UNATTACHED:
+        raise ConfigError(
+            f"`make` returned {safe_repr(untyped)}, which is in use already: it must make a new state each time"
+        )
 
 
 def _machine_of(state: Replicated | StateMachine[Any]) -> StateMachine[Any]:
@@ -478,8 +482,8 @@ def _machine_of(state: Replicated | StateMachine[Any]) -> StateMachine[Any]:
 
 
 @contextlib.asynccontextmanager
-async def within(seconds: float | None, what: str) -> AsyncGenerator[None]:
-    """Raise `OutcomeUnknownError` if the body takes longer. `what` says what may still happen."""
+async def outcome_timeout(seconds: float | None, what: str) -> AsyncGenerator[None]:
+    """Raise `OutcomeUnknownError` if the body takes longer than `seconds`. `what` says what may still happen."""
     try:
         async with asyncio.timeout(seconds):
             yield
@@ -491,7 +495,7 @@ async def within(seconds: float | None, what: str) -> AsyncGenerator[None]:
 
 T = TypeVar("T", bound=Replicated)
 
-_SWEPT_MIN: Final = 16
+_SWEEP_THRESHOLD_MIN: Final = 16
 """`Connections._sweep` looks for ended connections only if there are at least this many."""
 
 
@@ -508,7 +512,7 @@ class RemoteGroup(Group[S]):
         state: S,
         forget: Callable[[RemoteGroup[S]], None],
     ) -> None:
-        """`home` is the node or client whose thread and credentials it uses. `forget` is called when it is closed."""
+        """The group uses the thread and credentials of `home`, a node or client. It calls `forget` when it closes."""
         super(Group, self).__init__(home.config)  # skips `Group.__init__`, which sets up a state machine
         self._home = home
         self._cluster = home.cluster
@@ -528,8 +532,8 @@ class RemoteGroup(Group[S]):
             cluster=self._cluster,
             session_ttl=self._session_ttl,
             config=self._config,
-            state_machine=Reader(),
-            group=(self._home._core, self.group_id, self._who),
+            state_machine=ResultDecoder(),
+            group=(self._home._core, self.group_id, self._display_name),
         )
         try:
             await core.start()
@@ -554,22 +558,22 @@ class RemoteGroup(Group[S]):
         await self._close(self._config.close_timeout / 2)
 
     async def _close(self, spent_s: float) -> None:
-        own = self._leave_own_locks()
+        own_locks = self._release_own_locks()
         self._forget(self)
         closed = await self._begin_to_close(spent_s)
         if closed is not None:
             await closed
-        self._raise_if_lost(own)
+        self._raise_if_lost(own_locks)
 
     @property
     def state(self) -> S:
         if not isinstance(self._state, Replicated):
-            raise self._no_copy("state")
+            raise self._no_copy_error("state")
         return self._state
 
     @property
     def state_machine(self) -> Never:
-        raise self._no_copy("state_machine")
+        raise self._no_copy_error("state_machine")
 
     @property
     def objects(self) -> Mapping[str, Replicated]:
@@ -581,30 +585,32 @@ class RemoteGroup(Group[S]):
         return self.status().id
 
     def members(self) -> dict[int, MemberInfo]:
-        raise self._no_copy("members()")
+        raise self._no_copy_error("members()")
 
-    def _no_copy(self, what: str) -> ConfigError:
-        return ConfigError(f"{what}: this process has no copy of {self._who}; call query(), or ask a node that has one")
+    def _no_copy_error(self, what: str) -> ConfigError:
+        return ConfigError(
+            f"{what}: this process has no copy of {self._display_name}; call query(), or ask a node that has one"
+        )
 
     def _find_object(self, kind: type[T], name: str) -> Replicated:
         return self._remote.find(kind, name)
 
     async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any:
-        return await ask_host(self._answering(), question, seconds, stale=stale)
+        return await query_host(self._running_core(), question, seconds, stale=stale)
 
 
 class Connections(Generic[S]):
-    """The connections of a process to groups of one kind of which it keeps no copy."""
+    """The connections of a node or client to the remote groups of one kind."""
 
     def __init__(self, home: Calls[Any], session_ttl: float, kind: str, make: Callable[[], S]) -> None:
-        """`home` is the node or client whose thread and credentials they use."""
+        """The connections use the thread and credentials of `home`, a node or client."""
         self._home = home
         self._ttl = session_ttl
         self._kind = kind
         self._make = make
         self._open: dict[str, RemoteGroup[S]] = {}
         self._opening: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._sweep_at = _SWEPT_MIN
+        self._sweep_at = _SWEEP_THRESHOLD_MIN
 
     def get_open(self, name: str) -> RemoteGroup[S] | None:
         """Return the group of this name if there is a connection to it."""
@@ -625,14 +631,14 @@ class Connections(Generic[S]):
         """
         async with self._opening.setdefault(name, asyncio.Lock()):
             group = self.get_open(name)
-            if group is None or group.group_id < group_id:  # a lower id is a removed group, even if still open
+            if group is None or group.group_id < group_id:  # a lower id belongs to a removed group
                 state = make_state(self._make)
                 check_state(state)
                 group = RemoteGroup(self._home, self._ttl, self._kind, name, group_id, state, self.forget)
                 try:
                     await group.connect(addresses)
                 except FatalError:
-                    self._home._answering()  # raises if it was the node or client that has ended
+                    self._home._running_core()  # raises if it was the node or client that has ended
                     return None
                 self._sweep()
                 self._open[name] = group
@@ -642,7 +648,7 @@ class Connections(Generic[S]):
         """Forget the connections of removed groups. Does nothing until the number of connections has doubled."""
         if len(self._open) >= self._sweep_at:
             self._open = {group.name: group for group in self.all_open()}
-            self._sweep_at = max(2 * len(self._open), _SWEPT_MIN)
+            self._sweep_at = max(2 * len(self._open), _SWEEP_THRESHOLD_MIN)
 
     def all_open(self) -> list[RemoteGroup[S]]:
         return [group for group in self._open.values() if group.is_open]
@@ -650,8 +656,8 @@ class Connections(Generic[S]):
 
 async def close_all(groups: list[RemoteGroup[Any]]) -> list[str]:
     """Close connections before the node or client ends; return the calling task's locks that are lost as a result."""
-    ended = await asyncio.gather(*(group.close_with_home() for group in groups), return_exceptions=True)
-    return [str(error) for error in ended if isinstance(error, LockLostError)]
+    results = await asyncio.gather(*(group.close_with_home() for group in groups), return_exceptions=True)
+    return [str(error) for error in results if isinstance(error, LockLostError)]
 
 
 @paced_calls
@@ -672,14 +678,14 @@ class ClientGroups(Generic[S]):
         must have called `Node.groups` for the same kind. `timeout` and errors are as with `Groups.open`.
         """
         check_text("the name of a group", name)
-        seconds = seconds_of(timeout, self._client.config.propose_timeout)
-        async with within(seconds, f"{self._kind} {name!r} may still be created: call open() again"):
+        seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
+        async with outcome_timeout(seconds, f"{self._kind} {name!r} may still be created: call open() again"):
             while True:
-                core = self._client._answering()
+                core = self._client._running_core()
                 if (group := self._connections.get_open(name)) is not None:
                     return group
                 with contextlib.suppress(AppliedWithoutResultError):
-                    group_id = checked_id(await _core.Groups(core).create(self._kind, name))
+                    group_id = check_group_id(await _core.Groups(core).create(self._kind, name))
                     group = await self._connections.get(name, group_id, self._client._addresses)
                     if group is not None:
                         return group
@@ -687,11 +693,11 @@ class ClientGroups(Generic[S]):
     async def remove(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
         """Remove the group called `name` with its whole state: see `Groups.remove`."""
         check_text("the name of a group", name)
-        seconds = seconds_of(timeout, self._client.config.propose_timeout)
-        async with within(seconds, f"{self._kind} {name!r} may still be removed: call remove() again"):
+        seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
+        async with outcome_timeout(seconds, f"{self._kind} {name!r} may still be removed: call remove() again"):
             former = self._connections.get_open(name)
             with contextlib.suppress(AppliedWithoutResultError):
-                await _core.Groups(self._client._answering()).remove(self._kind, name)
+                await _core.Groups(self._client._running_core()).remove(self._kind, name)
             if former is not None:  # the node that serves it may not have reported the removal yet
                 self._connections.forget(former)
 

@@ -1,4 +1,4 @@
-"""`lazily` loads public names at their first use. This module also lets Ctrl-C end the command `aioraft` quietly."""
+"""`lazy_exports` loads public names at their first use. This module also lets Ctrl-C end `aioraft` quietly."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ TYPE_CHECKING = False  # type checkers treat it as True, and `typing` need not b
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["lazily"]
+__all__ = ["lazy_exports"]
 
 # Let Ctrl-C end the command `aioraft` without a traceback even while its modules are imported. At this time, only
 # `sys.orig_argv` shows that the process is `python -m aioraft`.
@@ -21,7 +21,7 @@ if os.path.basename((getattr(sys, "argv", None) or [""])[0]) == "aioraft" or sys
         signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
-def lazily(package: str, *modules: str) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
+def lazy_exports(package: str, *modules: str) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
     """Return the `__getattr__` and `__dir__` of a package whose public names are those in `__all__` of these modules.
 
     The first use of a name loads all the modules. So a running node never waits for an import, and never mixes two

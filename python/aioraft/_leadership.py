@@ -15,7 +15,7 @@ from ._pacing import Body, paced_calls
 if TYPE_CHECKING:
     from ._core import Core
 
-__all__ = ["Leadership", "LeadershipChanges", "Leading", "Term", "leader_known_to"]
+__all__ = ["Leadership", "LeadershipChanges", "Leading", "Term", "wait_until_leader_known"]
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -47,11 +47,11 @@ class LeadershipChanges(AsyncIterator[Leadership]):
         """Wait until the leadership differs from the one returned last, and return it."""
         while True:
             version, term, leader, _ = self._core.leadership
-            newest = Leadership(term, leader)
-            if newest != self._last:
-                self._last = newest
-                return newest
-            await _change(self._core, version)
+            current = Leadership(term, leader)
+            if current != self._last:
+                self._last = current
+                return current
+            await _wait_for_change(self._core, version)
 
 
 @paced_calls
@@ -75,10 +75,10 @@ class Leading(AsyncIterator["Term"]):
             if leading is not None and leading != self._last:
                 self._last = leading
                 return Term(self._core, leading)
-            await _change(self._core, version)
+            await _wait_for_change(self._core, version)
 
 
-async def leader_known_to(core: Core) -> Leadership:
+async def wait_until_leader_known(core: Core) -> Leadership:
     """Wait until `core` knows a leader, which means that it belongs to a cluster."""
     while True:
         version, term, leader, _ = core.leadership
@@ -87,7 +87,7 @@ async def leader_known_to(core: Core) -> Leadership:
         await core.wait_leadership(version)
 
 
-async def _change(core: Core, version: int) -> None:
+async def _wait_for_change(core: Core, version: int) -> None:
     try:
         await core.wait_leadership(version)
     except NodeClosedError:
@@ -128,7 +128,7 @@ class Term:
         if self._body is not None:
             raise RuntimeError("a term can be entered once: iterate over leading() for the next one")
         self._body = Body("a term")
-        self._look()
+        self._watch_leadership()
         return self
 
     async def __aexit__(
@@ -142,12 +142,13 @@ class Term:
     def _leads(self) -> bool:
         return self._core.stopped is None and self._core.leadership[3] == self._number
 
-    def _look(self, change: asyncio.Future[None] | None = None) -> None:
+    def _watch_leadership(self, change: asyncio.Future[None] | None = None) -> None:
+        """Cancel the body if this node no longer leads. Otherwise check again at the next change of leadership."""
         if self._body is None or self._body.has_ended:
             return
         if (change is None or change.exception() is None) and self._leads():
             with contextlib.suppress(RaftError):
                 self._change = self._core.wait_leadership(self._core.leadership[0])
-                self._change.add_done_callback(self._look)
+                self._change.add_done_callback(self._watch_leadership)
                 return
         self._body.cancel(f"this node no longer leads in term {self._number}")

@@ -41,11 +41,11 @@ class Histogram:
 
         The result is as exact as the buckets, and never above the last bound.
         """
-        wanted = part * self.count
+        rank = part * self.count
         below, lower_s = 0, 0.0
         for bound_s, count in zip(self.bounds_s, self.counts, strict=False):
-            if count and below + count >= wanted:
-                return lower_s + (bound_s - lower_s) * max(0.0, wanted - below) / count
+            if count and below + count >= rank:
+                return lower_s + (bound_s - lower_s) * max(0.0, rank - below) / count
             below, lower_s = below + count, bound_s
         return lower_s if self.count else None
 
@@ -126,7 +126,7 @@ class PeerMetrics:
     connected: bool
     """Whether this node is connected to it."""
     connections: int = 0
-    """How often this node has connected or reconnected to the peer. The number grows with trouble in the network."""
+    """How often this node has connected or reconnected to the peer. The number grows if the network is unstable."""
     lag_entries: int | None = None
     """Entries of this node's log that are not on the peer's disk, as far as is known; None unless this node leads."""
     sent_bytes: int = 0
@@ -193,7 +193,7 @@ class GroupMetrics:
 class Metrics:
     """Counters of a node since its start, and the current lengths of its queues. `Status` has its role and indexes.
 
-    A `Client` counts its own calls. Its figures that apply only to nodes are 0, and `peers` is empty.
+    A `Client` counts its own calls. Its metrics that apply only to nodes are 0, and `peers` is empty.
     """
 
     proposals: ProposalMetrics = ProposalMetrics()
@@ -215,7 +215,7 @@ class Metrics:
     snapshots: SnapshotMetrics = SnapshotMetrics()
     """Snapshots of the state machine."""
     locks: LockMetrics = LockMetrics()
-    """Locks and the like."""
+    """Locks, semaphores, elections and timers."""
     clients: ClientMetrics = ClientMetrics()
     """Processes that use this node."""
     groups: tuple[GroupMetrics, ...] = ()
@@ -231,14 +231,14 @@ class Metrics:
 def from_core(figures: dict[str, Any], locks: LockMetrics) -> Metrics:
     proposals, reads = figures["proposals"], figures["reads"]
     return Metrics(
-        proposals=ProposalMetrics(**proposals | {"latency": _histogram(proposals["latency"])}),
-        reads=ReadMetrics(**reads | {"latency": _histogram(reads["latency"])}),
-        fsync=_histogram(figures["fsync"]),
-        drain=_histogram(figures["drain"]),
+        proposals=ProposalMetrics(**proposals | {"latency": _histogram_from_core(proposals["latency"])}),
+        reads=ReadMetrics(**reads | {"latency": _histogram_from_core(reads["latency"])}),
+        fsync=_histogram_from_core(figures["fsync"]),
+        drain=_histogram_from_core(figures["drain"]),
         queues=QueueMetrics(**figures["queues"]),
         elections=figures["elections"],
         leader_changes=figures["leader_changes"],
-        peers=tuple(_peer(peer) for peer in figures["peers"]),
+        peers=tuple(_peer_from_core(peer) for peer in figures["peers"]),
         snapshots=SnapshotMetrics(**figures["snapshots"]),
         locks=locks,
         clients=ClientMetrics(**figures["clients"]),
@@ -246,17 +246,19 @@ def from_core(figures: dict[str, Any], locks: LockMetrics) -> Metrics:
     )
 
 
-def _histogram(figures: tuple[tuple[float, ...], tuple[int, ...], float]) -> Histogram:
+def _histogram_from_core(figures: tuple[tuple[float, ...], tuple[int, ...], float]) -> Histogram:
     bounds_s, counts, sum_s = figures
     return Histogram(bounds_s=bounds_s, counts=counts, sum_s=sum_s)
 
 
-def _peer(figures: dict[str, Any]) -> PeerMetrics:
-    snapshots: dict[str, Any] = {way: _progress(figures[way]) for way in ("sending", "receiving")}
+def _peer_from_core(figures: dict[str, Any]) -> PeerMetrics:
+    snapshots: dict[str, Any] = {
+        direction: _progress_from_core(figures[direction]) for direction in ("sending", "receiving")
+    }
     return PeerMetrics(**figures | snapshots)
 
 
-def _progress(figures: tuple[int, int, int] | None) -> SnapshotProgress | None:
+def _progress_from_core(figures: tuple[int, int, int] | None) -> SnapshotProgress | None:
     if figures is None:
         return None
     index, done_bytes, total_bytes = figures

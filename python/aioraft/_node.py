@@ -22,14 +22,14 @@ from ._pacing import paced_calls
 from ._start import (
     Place,
     Seeds,
-    announce,
-    announce_memory,
-    announce_whole_log,
     bind,
     check_listen,
     check_seeds,
+    log_listening,
+    log_memory_storage,
+    log_no_compaction,
 )
-from ._state_machine import ComparedMachine, StateMachine, ask_durable, claim, has_batch, has_snapshot
+from ._state_machine import ComparedMachine, StateMachine, claim, has_batch, has_snapshot, read_durable_applied
 from ._status import GroupInfo, GroupOrder
 from .objects._objects import Objects
 from .objects._replicated import Replicated
@@ -75,7 +75,7 @@ class _OnlyByName(_ByName, total=False):
     members: None
 
 
-class _Joining(_Settings, total=False):
+class _JoinSettings(_Settings, total=False):
     name: Required[str]
     seeds: Required[Sequence[str]]
     bootstrap_expect: int
@@ -93,8 +93,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
     A `Node` can be started only once. Consensus runs on a separate thread and does not wait for the event loop.
 
     More methods are described in the base classes: `Calls` has those that a `Client` has too, `ReplicaCalls` those that
-    need a copy of the log, `ChangesMembers` those that change the members of the cluster, and `Coordinates` has locks,
-    elections and timers.
+    need a copy of the log, `ChangesMembers` those that change the members of the cluster, and `CoordinationCalls` has
+    locks, elections and timers.
     """
 
     @overload
@@ -157,7 +157,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._cluster = check_cluster(cluster)
         self._data_dir = check_data_dir(data_dir)
         self._seeds: Seeds | None = None
-        self._finding: asyncio.Task[Place] | None = None
+        self._discovery: asyncio.Task[Place] | None = None
         if name is None and seeds is None and bootstrap_expect is None:
             if id is None and members is None:
                 raise ConfigError(
@@ -166,19 +166,19 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 )
             self._id = check_id("id", id)
             self._members = check_members(self._id, {} if members is None else members)
-            own = self._members[self._id]
+            own_address = self._members[self._id]
         elif id is None and members is None:
             self._seeds = check_seeds(
                 name, seeds, bootstrap_expect, advertise=advertise, cluster=cluster, tls=self._config.tls
             )
             self._id, self._members = 0, {}  # set by `_start_core`
-            own = advertise = self._seeds.advertise
+            own_address = advertise = self._seeds.advertise
         else:
             raise ConfigError(
                 "id= and members= name the nodes of a cluster by hand; name=, seeds= and bootstrap_expect= let a node "
                 "find its place: give the one or the other"
             )
-        self._listen = check_listen(own if listen is None else listen)
+        self._listen = check_listen(own_address if listen is None else listen)
         self._advertise = advertise
         self._client_socket = None if client_socket is None else check_socket_path("client_socket", client_socket)
         self._metadata = check_metadata(metadata)
@@ -186,7 +186,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             if "name" in self._metadata:
                 raise ConfigError('the key "name" in metadata is reserved for the value of name=: leave it out')
             check_metadata({**self._metadata, "name": self._seeds.name})  # the size limit includes the name
-        self._starting = False
+        self._is_starting = False
         self._is_memory_meant = False  # set by aioraft.testing
         self._faults: Faults | None = None  # set by aioraft.testing
         if objects is None and state_machine is not None:
@@ -199,10 +199,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
     @overload
     @classmethod
-    def join(cls, *, state_machine: StateMachine[S], **settings: Unpack[_Joining]) -> Node[S]: ...
+    def join(cls, *, state_machine: StateMachine[S], **settings: Unpack[_JoinSettings]) -> Node[S]: ...
     @overload
     @classmethod
-    def join(cls, *, state_machine: None = ..., **settings: Unpack[_Joining]) -> Node[Never]: ...
+    def join(cls, *, state_machine: None = ..., **settings: Unpack[_JoinSettings]) -> Node[Never]: ...
     @classmethod
     def join(cls, *, name: str, seeds: Sequence[str], bootstrap_expect: int = 3, **settings: Any) -> Node[Any]:
         """Return a node that gets its id from the cluster. All nodes can have the same arguments, except their names.
@@ -241,66 +241,67 @@ class Node(ReplicaCalls[R], ChangesMembers):
         seeds did not answer; otherwise create a new Node with a new state machine.
         """
         if self._closing:
-            raise NodeClosedError(f"{self._who} is closed: make a new Node with a fresh state machine")
-        if self._starting or self._running is not None:
-            raise RaftError(f"{self._who} has been started already: start it once, or use `async with` alone")
-        self._starting = True
+            raise NodeClosedError(f"{self._display_name} is closed: make a new Node with a fresh state machine")
+        if self._is_starting or self._running is not None:
+            raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
+        self._is_starting = True
         try:
             bound = await bind(self._listen, insecure=self._config.insecure or self._config.tls is not None)
             try:
                 if self._seeds is None:
                     await self._start_core(bound, None)
                 else:
-                    await self._find_place(bound, self._seeds)
+                    await self._start_from_seeds(bound, self._seeds)
             finally:
                 bound.close()  # the core listens on a duplicate
         finally:
-            self._starting = False
-        announce(self._id, self._cluster, self.address, insecure=self._config.insecure)
+            self._is_starting = False
+        log_listening(self._id, self._cluster, self.address, insecure=self._config.insecure)
         if self._data_dir is None:
-            announce_memory(self._id, is_meant=self._is_memory_meant)
+            log_memory_storage(self._id, is_meant=self._is_memory_meant)
         if not has_snapshot(self._state_machine):
-            announce_whole_log(self._id)
+            log_no_compaction(self._id)
 
-    async def _find_place(self, bound: socket.socket, seeds: Seeds) -> None:
+    async def _start_from_seeds(self, bound: socket.socket, seeds: Seeds) -> None:
         """Find the `Place` of a node with a `name`, which is its id and initial members, and start the core with it."""
-        place = await self._found_place(seeds)
+        place = await self._discover_place(seeds)
         try:
             await self._start_core(bound, place)
             # A founder that has lost its disk may find its cluster only now. It then joins as a new member.
-            other = await seeds.leader_or_place(self._core, place)
-            if other is not None:
+            new_place = await seeds.wait_for_leader_or_new_place(self._core, place)
+            if new_place is not None:
                 await self._core.close(0)
-                await self._start_core(bound, other)
-                await seeds.leader_or_place(self._core, other)
+                await self._start_core(bound, new_place)
+                await seeds.wait_for_leader_or_new_place(self._core, new_place)
         except BaseException as error:
             self._closing = True
             if self._running is not None:
                 await wait_uninterrupted(self._running.close(0))
             if isinstance(error, NodeClosedError):
-                raise self._closed_early() from None
+                raise self._closed_during_start_error() from None
             raise
 
-    async def _found_place(self, seeds: Seeds) -> Place:
+    async def _discover_place(self, seeds: Seeds) -> Place:
+        """Run `Seeds.find` in a task that `aclose` can cancel."""
         if self._closing:
-            raise self._closed_early()
-        self._finding = asyncio.create_task(seeds.find(self._data_dir))
+            raise self._closed_during_start_error()
+        self._discovery = asyncio.create_task(seeds.find(self._data_dir))
         try:
-            return await self._finding
+            return await self._discovery
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if self._closing and task is not None and not task.cancelling():
-                raise self._closed_early() from None  # it was `aclose` that cancelled the search
+                raise self._closed_during_start_error() from None  # it was `aclose` that cancelled the search
             raise
         finally:
-            self._finding = None
+            self._discovery = None
 
-    def _closed_early(self) -> NodeClosedError:
-        return NodeClosedError(f"{self._who} was closed while it started")
+    def _closed_during_start_error(self) -> NodeClosedError:
+        return NodeClosedError(f"{self._display_name} was closed while it started")
 
     async def _start_core(self, bound: socket.socket, place: Place | None) -> None:
         if self._closing:
-            raise self._closed_early()
+            raise self._closed_during_start_error()
         joins = None
         if place is not None:
             self._id, self._members = place.id, place.members
@@ -325,7 +326,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             state_machine=machine,
             batch=has_batch(self._state_machine),
             snapshots=has_snapshot(self._state_machine),
-            durable_applied=ask_durable(self._state_machine),
+            durable_applied=read_durable_applied(self._state_machine),
             objects=True,  # even without objects, so that the core delivers entries with other nodes' state digests
             faults=self._faults,
             client_socket=self._client_socket,
@@ -365,24 +366,24 @@ class Node(ReplicaCalls[R], ChangesMembers):
         If the task that calls `aclose` holds a lock itself, it is not cancelled: the lock is released, and `aclose`
         raises `LockLostError` when the node is closed.
         """
-        finding = self._finding
-        if finding is not None and finding.get_loop() is not asyncio.get_running_loop():
+        discovery = self._discovery
+        if discovery is not None and discovery.get_loop() is not asyncio.get_running_loop():
             raise WrongLoopError(
-                f"{self._who} starts in another event loop than the one that runs here: close it there"
+                f"{self._display_name} starts in another event loop than the one that runs here: close it there"
             )
-        own, began = self._leave_own_locks(), time.monotonic()
+        own_locks, began = self._release_own_locks(), time.monotonic()
         try:
-            own += await self._groups.close_remote()
+            own_locks += await self._groups.close_remote()
         except BaseException:  # the node closes even if this call is cancelled
             self._close_core(self._config.close_timeout)
             raise
         closed = await self._begin_to_close(time.monotonic() - began)
-        if finding is not None:
-            finding.cancel()
-            await asyncio.wait([finding])
+        if discovery is not None:
+            discovery.cancel()
+            await asyncio.wait([discovery])
         if closed is not None:
             await closed
-        self._raise_if_lost(own)
+        self._raise_if_lost(own_locks)
 
     # Groups
 
@@ -423,14 +424,16 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """
         return (await self._groups.list_groups(kind, search, order, limit))[0]
 
-    async def _leave_locks(self) -> float:
+    async def _release_all_locks(self) -> float:
         holding = [group for group in self._groups if group._held is not None]
         if not holding:
-            return await super()._leave_locks()  # `gather` would yield to the loop, which could run new calls
-        return min(await asyncio.gather(super()._leave_locks(), *(group._leave_locks() for group in holding)))
+            return await super()._release_all_locks()  # `gather` would yield to the loop, which could run new calls
+        return min(
+            await asyncio.gather(super()._release_all_locks(), *(group._release_all_locks() for group in holding))
+        )
 
-    def _unfinished(self) -> set[asyncio.Task[None]]:
-        return super()._unfinished().union(*(group._unfinished() for group in self._groups))
+    def _background_calls(self) -> set[asyncio.Task[None]]:
+        return super()._background_calls().union(*(group._background_calls() for group in self._groups))
 
     def _open_groups(self) -> Iterable[Group[Any]]:
         return self._groups
@@ -455,20 +458,20 @@ class Node(ReplicaCalls[R], ChangesMembers):
     def id(self) -> int:
         """This node's id. A node with a `name` gets it in `start`; before, this raises `NodeClosedError`."""
         if self._id == 0:
-            raise self._not_running()
+            raise self._not_running_error()
         return self._id
 
     @property
     def address(self) -> str:
         """The address this node listens on, "host:port"."""
         if self._address is None:
-            raise self._not_running()
+            raise self._not_running_error()
         return self._address
 
     def __repr__(self) -> str:
-        return f"<aioraft.Node {self._who.removeprefix('node ')} of {self._cluster!r}: {self._where()}>"
+        return f"<aioraft.Node {self._display_name.removeprefix('node ')} of {self._cluster!r}: {self._repr_state()}>"
 
     @property
-    def _who(self) -> str:
+    def _display_name(self) -> str:
         """The name of this node in errors: it may have no id yet."""
         return f"node {self._id}" if self._seeds is None or self._id else f"node {self._seeds.name!r}"

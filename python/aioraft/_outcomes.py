@@ -22,23 +22,23 @@ from ._errors import ApplyError, ConfigError, RemoteError
 if TYPE_CHECKING:
     from ._state_machine import StateMachine
 
-__all__ = ["answer_of", "ask", "decode", "msgpack", "of_error", "of_result", "too_long", "written"]
+__all__ = ["ask", "await_query", "decode", "msgpack", "of_error", "of_result", "too_long", "unwrap_result"]
 
 _RESULT: Final = b"\0"
 _ERROR: Final = b"\1"
 
-_KNOWN: Final = {module.__name__: module for module in (builtins, _errors)}
+_SHARED_ERROR_MODULES: Final = {module.__name__: module for module in (builtins, _errors)}
 """Modules whose exceptions every client has."""
 
-_LONGEST_ERROR: Final = 64 * 1024 * 1024
-_CUT_AT: Final = 10_000
+_ERROR_BYTES_MAX: Final = 64 * 1024 * 1024
+_TRUNCATED_CHARS: Final = 10_000
 """How many characters remain of an error's text that is too long to send."""
 
-_LOCAL: Final = (OSError, MemoryError, RecursionError, BaseExceptionGroup)
+_PROCESS_LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError, BaseExceptionGroup)
 """Errors of the node's process. If a client raised them as they are, they would look like errors of its own process."""
 
 
-# On a node. These functions do not raise: they encode any Exception for the client
+# On a node. These functions do not raise: they encode any Exception for the client.
 
 
 def of_result(value: object) -> bytes:
@@ -56,18 +56,18 @@ def of_error(error: BaseException) -> bytes:
     except Exception:
         text = kind.__name__
     try:
-        text_sent = json.dumps([kind.__module__, kind.__qualname__, text, error.args])
+        payload = json.dumps([kind.__module__, kind.__qualname__, text, error.args])
     except Exception:  # JSON cannot encode its arguments
-        text_sent = json.dumps([kind.__module__, kind.__qualname__, text, None])
-    if len(text_sent) > _LONGEST_ERROR:
-        text_sent = json.dumps([kind.__module__, kind.__qualname__, f"{text[:_CUT_AT]}...", None])
-    return _ERROR + text_sent.encode()
+        payload = json.dumps([kind.__module__, kind.__qualname__, text, None])
+    if len(payload) > _ERROR_BYTES_MAX:
+        payload = json.dumps([kind.__module__, kind.__qualname__, f"{text[:_TRUNCATED_CHARS]}...", None])
+    return _ERROR + payload.encode()
 
 
-def too_long(found: int, most: int) -> bytes:
+def too_long(size_bytes: int, max_bytes: int) -> bytes:
     """Encode the error that replaces a result or an answer that is too long for a message to a client."""
     return of_error(
-        ValueError(f"the result has {found} bytes, and a client is sent {most} at most: return it in parts")
+        ValueError(f"the result has {size_bytes} bytes, and a client is sent {max_bytes} at most: return it in parts")
     )
 
 
@@ -84,22 +84,27 @@ def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes:
         return of_error(error)
 
 
-# At a client
+# On a client
 
 
-def written(outcome: bytes) -> bytes:
+def unwrap_result(outcome: bytes) -> bytes:
     """Return a result, still encoded; raise the error if the call has failed.
 
     Builtin exceptions and those of aioraft are raised as they are, others as `RemoteError`.
     """
     if outcome[:1] == _RESULT:
         return outcome[1:]
-    raise _error(*json.loads(outcome[1:]))
+    raise _decode_error(*json.loads(outcome[1:]))
 
 
-def _error(module: str, name: str, text: str, args: list[Any] | None) -> Exception:
-    kind = getattr(_KNOWN.get(module), name, None)
-    if args is not None and isinstance(kind, type) and issubclass(kind, Exception) and not issubclass(kind, _LOCAL):
+def _decode_error(module: str, name: str, text: str, args: list[Any] | None) -> Exception:
+    kind = getattr(_SHARED_ERROR_MODULES.get(module), name, None)
+    if (
+        args is not None
+        and isinstance(kind, type)
+        and issubclass(kind, Exception)
+        and not issubclass(kind, _PROCESS_LOCAL_ERRORS)
+    ):
         with contextlib.suppress(TypeError):  # its constructor takes other arguments than `args`
             return kind(*args)
     return RemoteError(text, f"{module}.{name}")
@@ -107,13 +112,13 @@ def _error(module: str, name: str, text: str, args: list[Any] | None) -> Excepti
 
 def decode(outcome: bytes) -> Any:
     """Return a result as builtin types; raise the error if the call has failed."""
-    return _decoder()(written(outcome))
+    return _decoder()(unwrap_result(outcome))
 
 
-async def answer_of(asked: Awaitable[Any]) -> Any:
+async def await_query(pending: Awaitable[Any]) -> Any:
     """Wait for the answer to a query. If the query raised on the node, raise that exception, not an `ApplyError`."""
     try:
-        return await asked
+        return await pending
     except ApplyError as error:
         raise (error.__cause__ or error) from None
 

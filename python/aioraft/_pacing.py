@@ -1,10 +1,10 @@
-"""Helpers for sharing an event loop: `paced_call` pauses calls that keep failing, `Slices` spreads many jobs over turns
-of the loop, `Body` cancels the body of an `async with`, and `Deadline` is a timeout that several calls share.
+"""Helpers for sharing an event loop: `paced_call` pauses calls that keep failing, `JobQueue` spreads many jobs over
+turns of the loop, `Body` cancels the body of an `async with`, and `Deadline` is a timeout that several calls share.
 
 Programs often retry at once, whatever the error: `while True: try: ... except Exception: pass`. A stopped node refuses
 calls without waiting, so such a loop would never return control to the event loop. Therefore, once the calls of a task
-have failed several times within one turn of the loop, each further one pauses before it raises (`paced_call` and
-similar functions).
+have failed several times within one *turn* (one iteration of the event loop), each further call pauses before it raises
+(`paced_call` and similar functions).
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ from weakref import WeakKeyDictionary
 __all__ = [
     "Body",
     "Deadline",
-    "Slices",
+    "JobQueue",
     "paced_call",
     "paced_calls",
     "paced_iterator",
     "paces_itself",
-    "pause_after_refusals",
-    "refuse",
+    "pause_after_failures",
+    "raise_paced",
 ]
 
 _log: Final = logging.getLogger("aioraft.locks")
 
 
 class Body:
-    """The body of an `async with`, which can be cancelled as `asyncio.timeout` cancels one.
+    """The body of an `async with`. `cancel` interrupts it in the same way as `asyncio.timeout` does.
 
     The `async with` catches such a cancellation: see `leave`. A cancellation from elsewhere passes through.
     """
@@ -59,7 +59,7 @@ class Body:
         return self._task
 
     @property
-    def is_here(self) -> bool:
+    def is_current_task(self) -> bool:
         return self._task is asyncio.current_task()
 
     @property
@@ -77,7 +77,7 @@ class Body:
         self._task.get_loop().call_soon(self._cancel, reason)
 
     def _cancel(self, reason: str) -> None:
-        """Called by the event loop, while the body is suspended at an await: there the cancellation reaches it."""
+        """Cancel the task. The event loop calls this while the body is suspended, so the body gets the cancellation."""
         if self._has_ended or self._is_cancelled:
             return
         if self._task.done():
@@ -107,8 +107,8 @@ class Body:
         self._has_ended = True
         if not self._is_cancelled:
             return False
-        ours_alone = self._task.uncancel() <= self._cancelling
-        return ours_alone and kind is not None and issubclass(kind, asyncio.CancelledError)
+        is_only_ours = self._task.uncancel() <= self._cancelling
+        return is_only_ours and kind is not None and issubclass(kind, asyncio.CancelledError)
 
 
 def _awaited_in_wait_for(task: asyncio.Task[Any]) -> asyncio.Future[Any] | None:
@@ -139,34 +139,34 @@ A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])
 _PAUSE_S: Final = 0.001
 
 # A task whose calls fail more often than this within one turn of the event loop is assumed to retry for ever.
-_REFUSALS_PER_TURN: Final = 10
+_FAILURES_PER_TURN_MAX: Final = 10
 # Calls that are not coroutines cannot pause. After this many failures within one turn, such a call returns an iterator
 # or a coroutine that pauses and then raises.
-_REFUSED_ITERATORS_PER_TURN: Final = 100
+_SYNC_FAILURES_PER_TURN_MAX: Final = 100
 
 
-async def pause_after_refusals() -> None:
+async def pause_after_failures() -> None:
     """Pause before a call raises, if calls of this task have failed too often within this turn of the event loop.
 
-    A single error, or one after a wait, is raised without a pause: pending calls must fail before `aclose` returns.
+    A single error, or one after an await, is raised without a pause: pending calls must fail before `aclose` returns.
     """
-    if _refusals_in_turn() > _REFUSALS_PER_TURN:
+    if _count_failure() > _FAILURES_PER_TURN_MAX:
         await asyncio.sleep(_PAUSE_S)
 
 
-async def _later(error: Exception) -> Any:
+async def _raise_after_pause(error: Exception) -> Any:
     await asyncio.sleep(_PAUSE_S)
     raise error
 
 
-def refuse(error: Exception) -> Coroutine[Any, Any, Any]:
+def raise_paced(error: Exception) -> Coroutine[Any, Any, Any]:
     """Raise `error`, in a call that otherwise returns a coroutine.
 
     After too many failures within one turn of the event loop, return a coroutine that pauses and then raises it.
     """
-    if _refusals_in_turn() <= _REFUSED_ITERATORS_PER_TURN:
+    if _count_failure() <= _SYNC_FAILURES_PER_TURN_MAX:
         raise error
-    return _later(error)
+    return _raise_after_pause(error)
 
 
 def paced_call(call: A) -> A:
@@ -177,7 +177,7 @@ def paced_call(call: A) -> A:
         try:
             return await call(*args, **kwargs)
         except Exception:
-            await pause_after_refusals()
+            await pause_after_failures()
             raise
 
     return cast(A, paces_itself(paced))
@@ -189,17 +189,17 @@ def paces_itself(call: F) -> F:
     return call
 
 
-def paced_calls(kind: C) -> C:
+def paced_calls(cls: C) -> C:
     """Decorate a class: apply `paced_call` to all its public coroutine methods."""
-    for name, call in list(vars(kind).items()):
+    for name, call in list(vars(cls).items()):
         is_public = not name.startswith("_") or name in ("__aenter__", "__anext__")
         if is_public and inspect.iscoroutinefunction(call) and not hasattr(call, "is_paced"):
-            setattr(kind, name, paced_call(call))
-    return kind
+            setattr(cls, name, paced_call(call))
+    return cls
 
 
 # For each event loop: the last task whose call failed in this turn, and how many of its calls have.
-_refusals: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[object, int]] = WeakKeyDictionary()
+_failures: WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[object, int]] = WeakKeyDictionary()
 
 
 def paced_iterator(make: Callable[P, R]) -> Callable[P, R]:
@@ -214,14 +214,14 @@ def paced_iterator(make: Callable[P, R]) -> Callable[P, R]:
         try:
             return make(*args, **kwargs)
         except Exception as error:
-            if _refusals_in_turn() <= _REFUSED_ITERATORS_PER_TURN:
+            if _count_failure() <= _SYNC_FAILURES_PER_TURN_MAX:
                 raise
-            return cast(R, _Refused(error))
+            return cast(R, _FailingIterator(error))
 
     return paced
 
 
-def _refusals_in_turn() -> int:
+def _count_failure() -> int:
     """Count a failed call of the current task, and return how many there were in this turn of the event loop."""
     try:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
@@ -231,75 +231,75 @@ def _refusals_in_turn() -> int:
         # `apply` runs outside of any task. Its exceptions must not depend on how many entries share a turn, because
         # that differs between nodes.
         return 0
-    last = _refusals.get(loop)
+    last = _failures.get(loop)
     if last is None:
-        loop.call_soon(_refusals.pop, loop, None)
+        loop.call_soon(_failures.pop, loop, None)
     count = last[1] + 1 if last is not None and last[0] is task else 1
-    _refusals[loop] = (task, count)
+    _failures[loop] = (task, count)
     return count
 
 
-class _Refused(AsyncIterator[Any]):
+class _FailingIterator(AsyncIterator[Any]):
     def __init__(self, error: Exception) -> None:
         self._error = error
 
-    def __aiter__(self) -> _Refused:
+    def __aiter__(self) -> _FailingIterator:
         return self
 
     async def __anext__(self) -> Any:
-        return await _later(self._error)
+        return await _raise_after_pause(self._error)
 
 
 # The minimum number of jobs in each turn of the event loop.
-_JOBS_LEAST: Final = 32
+_JOBS_PER_TURN_MIN: Final = 32
 # How long the jobs of one turn may take, together with the tasks that they wake, which run in the next turn.
-_TURN_S: Final = 0.002
+_TURN_BUDGET_S: Final = 0.002
 
 
-class Slices:
+class JobQueue:
     """Runs many small jobs on an event loop, a few in each turn, so that other tasks run in between."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._waiting: deque[Iterator[Callable[[], object]]] = deque()
         self._is_running = False
-        self._jobs_at_once = _JOBS_LEAST
-        self._worked_s = self._woken_at_s = 0.0  # in processor time of this thread
+        self._jobs_per_turn = _JOBS_PER_TURN_MIN
+        self._worked_s = self._turn_started_at_s = 0.0  # in processor time of this thread
 
     def add(self, jobs: Iterable[Callable[[], object]]) -> None:
         """Run `jobs` in order, the first ones at once unless earlier jobs wait. Reads the iterator as they run."""
         is_idle = not self._waiting
         self._waiting.append(iter(jobs))
         if is_idle and not self._is_running:
-            self._jobs_at_once = _JOBS_LEAST
+            self._jobs_per_turn = _JOBS_PER_TURN_MIN
             self._run()
 
     def _run(self) -> None:
         self._is_running = True
         began_s = time.thread_time()
-        # In the next turn of the loop, the tasks that the jobs have woken run between `_wake` and `_run_on`.
-        self._loop.call_soon(self._wake)
+        # In the next turn, the tasks that the jobs have woken run between `_record_turn_start` and `_run_next_slice`.
+        self._loop.call_soon(self._record_turn_start)
         try:
-            left = self._jobs_at_once
-            while self._waiting and left:
-                for job in itertools.islice(self._waiting[0], left):
-                    left -= 1
+            remaining = self._jobs_per_turn
+            while self._waiting and remaining:
+                for job in itertools.islice(self._waiting[0], remaining):
+                    remaining -= 1
                     job()
-                if left:
+                if remaining:
                     self._waiting.popleft()
         finally:
             self._is_running = False
             self._worked_s = time.thread_time() - began_s
             if self._waiting:
-                self._loop.call_soon(self._run_on)
+                self._loop.call_soon(self._run_next_slice)
 
-    def _wake(self) -> None:
-        self._woken_at_s = time.thread_time()
+    def _record_turn_start(self) -> None:
+        self._turn_started_at_s = time.thread_time()
 
-    def _run_on(self) -> None:
-        took_s = self._worked_s + time.thread_time() - self._woken_at_s
-        is_short = took_s < _TURN_S
-        self._jobs_at_once = 2 * self._jobs_at_once if is_short else max(_JOBS_LEAST, self._jobs_at_once // 2)
+    def _run_next_slice(self) -> None:
+        took_s = self._worked_s + time.thread_time() - self._turn_started_at_s
+        is_short = took_s < _TURN_BUDGET_S
+        self._jobs_per_turn = 2 * self._jobs_per_turn if is_short else max(_JOBS_PER_TURN_MIN, self._jobs_per_turn // 2)
         self._run()
 
 

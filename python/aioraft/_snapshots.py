@@ -17,7 +17,7 @@ import time
 from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from ._errors import kind_of, shown
+from ._errors import describe_type, safe_repr
 
 if TYPE_CHECKING:
     from ._core import Capture, Chunks, Core
@@ -46,14 +46,14 @@ thread would take the GIL again before another one has woken up.
 
 _CHUNK = (bytes, bytearray, memoryview)
 
-_PASSED_ON = (KeyboardInterrupt, SystemExit)
+_EXIT_EXCEPTIONS = (KeyboardInterrupt, SystemExit)
 """Exceptions that end the program. The event loop gets them, as from any callback."""
 
 _log = logging.getLogger("aioraft.snapshot")
 
 
 def take(core: Core, machine: StateMachine[Any], capture: Capture) -> None:
-    """Call `snapshot` of `machine`, and write the result to `capture`. Raises only the exceptions of `_PASSED_ON`."""
+    """Call `snapshot` of `machine`, and write the result to `capture`. Raises only `_EXIT_EXCEPTIONS`."""
     loop = asyncio.get_running_loop()
     try:
         returned: Any = machine.snapshot()
@@ -62,14 +62,14 @@ def take(core: Core, machine: StateMachine[Any], capture: Capture) -> None:
         elif callable(returned) and not _is(returned, Iterable):
             _start_thread(capture, returned)
         else:
-            _Pump(core, capture, _as_iterator(returned), loop).start()
+            _ChunkPump(core, capture, _as_iterator(returned), loop).start()
     except BaseException as error:
         _fail(capture, error)
-        if isinstance(error, _PASSED_ON):
+        if isinstance(error, _EXIT_EXCEPTIONS):
             raise
 
 
-class _Pump:
+class _ChunkPump:
     """Reads an iterable on the event loop, a slice at a time, no faster than the disk writes the chunks."""
 
     def __init__(self, core: Core, capture: Capture, chunks: Iterator[object], loop: asyncio.AbstractEventLoop) -> None:
@@ -92,18 +92,18 @@ class _Pump:
                 has_room = self._capture.write(_as_bytes(chunk))
                 if not has_room:
                     room = self._core.wait_capture_room(self._capture)
-                    room.add_done_callback(lambda _: self._go_on(), context=self._context)
+                    room.add_done_callback(lambda _: self._resume(), context=self._context)
                     return
                 if time.monotonic() >= until:
-                    self._loop.call_soon(self._go_on, context=self._context)
+                    self._loop.call_soon(self._resume, context=self._context)
                     return
             self._capture.finish()
         except BaseException as error:
             _fail(self._capture, error)
-            if isinstance(error, _PASSED_ON):
+            if isinstance(error, _EXIT_EXCEPTIONS):
                 raise
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         if self._capture.is_over:
             _close(self._chunks)
         else:
@@ -160,10 +160,12 @@ def _as_iterator(returned: Any) -> Iterator[object]:
     if _is(returned, Coroutine):
         returned.close()  # avoids the warning that it was never awaited
     if _is(returned, Awaitable, AsyncIterable):
-        raise TypeError(f"snapshot() returned {kind_of(returned)}, which is not awaited: make it plain, not async")
+        raise TypeError(
+            f"snapshot() returned {describe_type(returned)}, which is not awaited: make it plain, not async"
+        )
     raise TypeError(
-        f"snapshot() returned {kind_of(returned)}: it must be bytes (such as json.dumps(...).encode()), an iterable of "
-        "chunks of bytes, or a plain callable that returns one of these"
+        f"snapshot() returned {describe_type(returned)}: it must be bytes (such as json.dumps(...).encode()), an "
+        "iterable of chunks of bytes, or a plain callable that returns one of these"
     )
 
 
@@ -172,7 +174,7 @@ def _as_bytes(chunk: Any) -> bytes:
         return chunk
     if _is(chunk, *_CHUNK):
         return bytes(chunk)
-    raise TypeError(f"a chunk of snapshot() is {kind_of(chunk)}: it must be bytes, a bytearray or a memoryview")
+    raise TypeError(f"a chunk of snapshot() is {describe_type(chunk)}: it must be bytes, a bytearray or a memoryview")
 
 
 def _is(value: object, *kinds: type) -> bool:
@@ -182,15 +184,15 @@ def _is(value: object, *kinds: type) -> bool:
 
 def _fail(capture: Capture, error: BaseException) -> None:
     """End `capture`, and log the error: the node continues, and perhaps no call waits for the snapshot."""
-    if not capture.is_over and not isinstance(error, _PASSED_ON):
+    if not capture.is_over and not isinstance(error, _EXIT_EXCEPTIONS):
         _log.error(
             "the snapshot of index %d failed, and the node continues: snapshot() raised %s",
             capture.index,
-            shown(error),
+            safe_repr(error),
             exc_info=error,
             extra={"aioraft": {"index": capture.index}},
         )
-    capture.fail(f"snapshot() raised {shown(error)}")
+    capture.fail(f"snapshot() raised {safe_repr(error)}")
 
 
 def _close(chunks: Iterator[object]) -> None:

@@ -23,26 +23,26 @@ from collections.abc import Sequence
 from typing import Any, cast
 
 from ._admin import AdminError, Kind
-from ._config import TLS, canonical, check_reachable, is_loopback, is_short_text, parse_address
+from ._config import TLS, canonical_host, check_reachable, is_loopback, is_short_text, parse_address
 from ._core import AdminClient, Core, listeners, recorded
-from ._errors import ConfigError, shown
-from ._leadership import leader_known_to
+from ._errors import ConfigError, safe_repr
+from ._leadership import wait_until_leader_known
 
 __all__ = [
     "Place",
     "Seeds",
-    "announce",
-    "announce_memory",
-    "announce_whole_log",
     "bind",
     "check_listen",
     "check_seeds",
+    "log_listening",
+    "log_memory_storage",
+    "log_no_compaction",
 ]
 
 _log = logging.getLogger("aioraft.node")
 
 
-# Where it listens
+# Binding the address
 
 
 def check_listen(listen: str | socket.socket) -> str | socket.socket:
@@ -56,13 +56,14 @@ def check_listen(listen: str | socket.socket) -> str | socket.socket:
 
 def _check_socket(listen: socket.socket) -> None:
     if listen.family not in (socket.AF_INET, socket.AF_INET6) or listen.type != socket.SOCK_STREAM:
-        raise ConfigError(f"listen = {shown(listen)}: it must be a TCP socket over IPv4 or IPv6")
+        raise ConfigError(f"listen = {safe_repr(listen)}: it must be a TCP socket over IPv4 or IPv6")
     if listen.fileno() < 0:
         raise ConfigError(
-            f"listen = {shown(listen)}: the socket is closed; a node closes the one that it gets, so make one for each"
+            f"listen = {safe_repr(listen)}: the socket is closed; a node closes the one that it gets, so make one for "
+            "each"
         )
     if listen.getsockname()[1] == 0:
-        raise ConfigError(f"listen = {shown(listen)}: bind the socket first, such as to ('127.0.0.1', 0)")
+        raise ConfigError(f"listen = {safe_repr(listen)}: bind the socket first, such as to ('127.0.0.1', 0)")
 
 
 async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
@@ -72,18 +73,18 @@ async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
     """
     if isinstance(listen, socket.socket):
         _check_socket(listen)
-        _check_reach(f"listen = {shown(listen)}", listen.getsockname()[0], insecure=insecure)
+        _check_exposure(f"listen = {safe_repr(listen)}", listen.getsockname()[0], insecure=insecure)
         return listen
     host, port = parse_address("listen", listen, least_port=0)
-    what = f"listen = {shown(listen)}"
+    what = f"listen = {safe_repr(listen)}"
     loop = asyncio.get_running_loop()
     try:
-        found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        candidates = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except OSError as error:
         raise ConfigError(f"{what}: the name cannot be resolved ({error}); name an address of this machine") from error
-    refused: OSError | None = None
-    for family, kind, protocol, _, address in found:
-        _check_reach(what, str(address[0]), insecure=insecure)
+    bind_error: OSError | None = None
+    for family, kind, protocol, _, address in candidates:
+        _check_exposure(what, str(address[0]), insecure=insecure)
         try:
             with contextlib.ExitStack() as on_error:
                 bound = on_error.enter_context(socket.socket(family, kind, protocol))
@@ -96,23 +97,23 @@ async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
                 on_error.pop_all()
                 return bound
         except OSError as error:
-            refused = error
+            bind_error = error
             if error.errno == errno.EADDRINUSE:  # try no other address: peers could dial the other process
                 break
-    if refused is not None and refused.errno == errno.EADDRINUSE:
+    if bind_error is not None and bind_error.errno == errno.EADDRINUSE:
         holders = await asyncio.to_thread(listeners, port)
         raise ConfigError(
             f"{what}: cannot be bound, because {holders or 'another process'} listens there. Where several processes "
             "serve one application, as the workers of a web server do, one process is the node, and the others connect "
             "to it with aioraft.connect (docs/clients.md). Otherwise end that process, or name a free address"
-        ) from refused
+        ) from bind_error
     raise ConfigError(
-        f"{what}: cannot be bound ({refused}); name an address of this machine, "
+        f"{what}: cannot be bound ({bind_error}); name an address of this machine, "
         "and give `advertise` if other nodes reach it under another one"
-    ) from refused
+    ) from bind_error
 
 
-def _check_reach(what: str, host: str, *, insecure: bool) -> None:
+def _check_exposure(what: str, host: str, *, insecure: bool) -> None:
     if insecure or is_loopback(host):
         return
     raise ConfigError(
@@ -122,12 +123,12 @@ def _check_reach(what: str, host: str, *, insecure: bool) -> None:
     )
 
 
-# What it logs once it has started
+# Log lines after the start
 
 _has_warned_of_memory = False
 
 
-def announce(node_id: int, cluster: str, address: str, *, insecure: bool) -> None:
+def log_listening(node_id: int, cluster: str, address: str, *, insecure: bool) -> None:
     """Log where a node listens, and a warning if it does so without TLS."""
     _log_node(logging.INFO, node_id, f"node {node_id} of cluster {cluster!r} listens on {address}")
     if insecure:
@@ -139,7 +140,7 @@ def announce(node_id: int, cluster: str, address: str, *, insecure: bool) -> Non
         )
 
 
-def announce_memory(node_id: int, *, is_meant: bool) -> None:
+def log_memory_storage(node_id: int, *, is_meant: bool) -> None:
     """Log that a node's log is in memory. Only the first such line of a process is a warning, because a test has many
     such nodes. With `is_meant`, which `aioraft.testing` sets, it is never a warning.
     """
@@ -153,7 +154,7 @@ def announce_memory(node_id: int, *, is_meant: bool) -> None:
     )
 
 
-def announce_whole_log(node_id: int) -> None:
+def log_no_compaction(node_id: int) -> None:
     """Log that the node has no snapshots, and so never compacts its log."""
     _log_node(
         logging.INFO,
@@ -167,18 +168,22 @@ def _log_node(level: int, node_id: int, message: str) -> None:
     _log.log(level, "%s", message, extra={"aioraft": {"node": node_id}})
 
 
-# How it finds its place
+# Finding the node's id and initial members
 
 
-_ASK_TIMEOUT = 5.0
+_JOIN_TIMEOUT_S = 5.0
 """Seconds that one seed may take to answer."""
-_DELAYS = (0.1, 0.2, 0.5, 1.0, 2.0)
+_RETRY_DELAYS_S = (0.1, 0.2, 0.5, 1.0, 2.0)
 """Seconds before the node asks all seeds again. The last value repeats."""
 _WARN_EVERY = 10.0
 """Seconds between two warnings that the node has no place yet."""
-_FOUNDED: frozenset[Kind] = frozenset({"refused", "timed-out", "unknown", "not-leader"})
+_FORMED_CLUSTER_ERRORS: frozenset[Kind] = frozenset({"refused", "timed-out", "unknown", "not-leader"})
 """The kinds of `AdminError` that only a node of a formed cluster returns."""
-_LEVELS: dict[Kind, int] = {"turned-away": logging.WARNING, "unsupported": logging.WARNING, "refused": logging.INFO}
+_REFUSAL_LOG_LEVELS: dict[Kind, int] = {
+    "turned-away": logging.WARNING,
+    "unsupported": logging.WARNING,
+    "refused": logging.INFO,
+}
 """The log levels of refusals by seeds. WARNING: an operator must act, for example because the seed belongs to another
 cluster. INFO: the cluster refuses the node while a member with the same name still seems to run. All other
 refusals are normal while a cluster starts."""
@@ -187,7 +192,7 @@ _NAME_BYTES_MAX = 253
 
 @dataclasses.dataclass(frozen=True)
 class Place:
-    """The place of a node in the cluster."""
+    """A node's id and initial members, with which its core starts."""
 
     id: int
     name: str
@@ -211,80 +216,81 @@ class Seeds:
         self._cluster = cluster
         self._tls = tls
         self._founders = dict(enumerate(seeds[:expect], start=1))
-        self._others = [seed for seed in seeds if not _same(seed, advertise)]
-        self._is_founded = False
+        self._other_seeds = [seed for seed in seeds if not _is_same_address(seed, advertise)]
+        self._cluster_exists = False
         """Whether some seed belongs to a formed cluster, which has not given this node a place yet."""
-        self._answers: dict[str, str] = {}
+        self._last_errors: dict[str, str] = {}
         self._logged: set[tuple[str, str]] = set()
 
     async def find(self, data_dir: str | None) -> Place:
         """Return this node's place: from its data directory, from a cluster, or among the founders."""
-        found = None if data_dir is None else await asyncio.to_thread(self._recorded, data_dir)
-        if found is not None and found.is_final:
-            return found
+        stored = None if data_dir is None else await asyncio.to_thread(self._recorded_place, data_dir)
+        if stored is not None and stored.is_final:
+            return stored
         # A node whose cluster was never formed has not voted, so its id may change. The directory keeps its identity,
         # because a cluster may have recorded it.
-        identity = secrets.randbits(128) if found is None else found.identity
+        identity = secrets.randbits(128) if stored is None else stored.identity
         place = await self._ask_all(identity)
-        if place is None and not self._is_founded:
-            place = self._founder(identity)
+        if place is None and not self._cluster_exists:
+            place = self._founder_place(identity)
         if place is None:
             place = await self._join(identity)
-        is_known = found is not None and found.id == place.id
-        return dataclasses.replace(place, is_new=not is_known)
+        is_recorded = stored is not None and stored.id == place.id
+        return dataclasses.replace(place, is_new=not is_recorded)
 
-    async def leader_or_place(self, core: Core, place: Place) -> Place | None:
+    async def wait_for_leader_or_new_place(self, core: Core, place: Place) -> Place | None:
         """Wait until `core`, which was started with `place`, knows a leader, and return None. If an existing cluster
         first gives the node another id, return that place instead.
         """
         if place.is_final:
-            await leader_known_to(core)
+            await wait_until_leader_known(core)
             return None
-        following = asyncio.create_task(leader_known_to(core))
+        leader_wait = asyncio.create_task(wait_until_leader_known(core))
         joining = asyncio.create_task(self._join(place.identity))
         try:
-            await asyncio.wait([following, joining], return_when=asyncio.FIRST_COMPLETED)
-            if not following.done() and (other := await joining).id != place.id:
-                return other
+            await asyncio.wait([leader_wait, joining], return_when=asyncio.FIRST_COMPLETED)
+            if not leader_wait.done() and (new_place := await joining).id != place.id:
+                return new_place
             # The cluster gave the same id, so this node is a member, and will soon receive messages of the leader.
-            await following
+            await leader_wait
             return None
         finally:
-            await _cancel([following, joining])
+            await _cancel_and_wait([leader_wait, joining])
 
-    def _founder(self, identity: int) -> Place | None:
+    def _founder_place(self, identity: int) -> Place | None:
         """Return this node's place among the founders, if it is one of them."""
-        for number, address in self._founders.items():
-            if _same(address, self.advertise):
+        for node_id, address in self._founders.items():
+            if _is_same_address(address, self.advertise):
                 if len(self._founders) == 1:
                     _log.info("%s", f"{self.name!r} is to found cluster {self._cluster!r} alone: bootstrap_expect = 1")
-                return Place(number, self.name, dict(self._founders), identity, is_new=True, is_final=False)
+                return Place(node_id, self.name, dict(self._founders), identity, is_new=True, is_final=False)
         return None
 
-    def _recorded(self, data_dir: str) -> Place | None:
+    def _recorded_place(self, data_dir: str) -> Place | None:
         found = recorded(data_dir)
         if found is None:
             return None
         if found["cluster"] != self._cluster:
             raise ConfigError(
-                f"data_dir = {shown(data_dir)}: it belongs to cluster {found['cluster']!r}, not to {self._cluster!r}: "
-                "check cluster= and data_dir="
+                f"data_dir = {safe_repr(data_dir)}: it belongs to cluster {found['cluster']!r}, not to "
+                f"{self._cluster!r}: check cluster= and data_dir="
             )
-        number = found["id"]
-        members = self._founders if number in self._founders else self._beside(number, self._founders)
+        node_id = found["id"]
+        members = self._founders if node_id in self._founders else self._members_with_self(node_id, self._founders)
         is_final = found["stage"] != "unformed"
-        return Place(number, self.name, dict(members), int(found["identity"], 16), is_new=False, is_final=is_final)
+        return Place(node_id, self.name, dict(members), int(found["identity"], 16), is_new=False, is_final=is_final)
 
     async def _join(self, identity: int) -> Place:
-        """Ask the seeds again and again, until a cluster gives a place to the data directory with this `identity`."""
-        delays = itertools.chain(_DELAYS, itertools.repeat(_DELAYS[-1]))
+        """Ask the seeds repeatedly, until a cluster gives a place to the data directory with this `identity`."""
+        delays = itertools.chain(_RETRY_DELAYS_S, itertools.repeat(_RETRY_DELAYS_S[-1]))
         clock = asyncio.get_running_loop().time
         warn_at = clock() + _WARN_EVERY
         while (place := await self._ask_all(identity)) is None:
             if clock() >= warn_at:
                 warn_at = clock() + _WARN_EVERY
                 answers = (
-                    "; ".join(self._answers.values()) or "there is no other node to ask: the seeds name only this node"
+                    "; ".join(self._last_errors.values())
+                    or "there is no other node to ask: the seeds name only this node"
                 )
                 _log.warning(
                     "%s", f"{self.name!r} has no place in cluster {self._cluster!r} yet, still asking: {answers}"
@@ -294,53 +300,55 @@ class Seeds:
 
     async def _ask_all(self, identity: int) -> Place | None:
         """Ask all seeds once for a place for the data directory with this `identity`."""
-        if not self._others:
+        if not self._other_seeds:
             return None
         # Not in asyncio's default executor, because each call blocks its thread until the seed answers.
-        with _Threads(len(self._others)) as threads:
-            asked = [asyncio.create_task(self._ask(threads, seed, identity)) for seed in self._others]
+        with _DetachedThreadPool(len(self._other_seeds)) as threads:
+            requests = [asyncio.create_task(self._ask(threads, seed, identity)) for seed in self._other_seeds]
             try:
-                for answer in asyncio.as_completed(asked):
+                for answer in asyncio.as_completed(requests):
                     if (place := await answer) is not None:
                         return place
             finally:
-                await _cancel(asked)
+                await _cancel_and_wait(requests)
         return None
 
     async def _ask(self, threads: concurrent.futures.Executor, seed: str, identity: int) -> Place | None:
         client = AdminClient(seed, cluster=self._cluster, tls=self._tls)
-        call = functools.partial(client.join, self.name, identity, self.advertise, {}, _ASK_TIMEOUT)
+        call = functools.partial(client.join, self.name, identity, self.advertise, {}, _JOIN_TIMEOUT_S)
         try:
-            number, members = await asyncio.get_running_loop().run_in_executor(threads, call)
+            node_id, members = await asyncio.get_running_loop().run_in_executor(threads, call)
         except AdminError as error:
-            self._note_refusal(seed, error)
+            self._record_refusal(seed, error)
             return None
         finally:
             client.give_up()  # the answer is not needed any more
-        return Place(number, self.name, self._beside(number, members), identity, is_new=True, is_final=True)
+        return Place(
+            node_id, self.name, self._members_with_self(node_id, members), identity, is_new=True, is_final=True
+        )
 
-    def _beside(self, number: int, members: dict[int, str]) -> dict[int, str]:
+    def _members_with_self(self, node_id: int, members: dict[int, str]) -> dict[int, str]:
         # Omit a former member whose address is now this node's own: it must not be dialled.
-        others = {other: address for other, address in members.items() if not _same(address, self.advertise)}
-        return {**others, number: self.advertise}
+        others = {other: address for other, address in members.items() if not _is_same_address(address, self.advertise)}
+        return {**others, node_id: self.advertise}
 
-    def _note_refusal(self, seed: str, error: AdminError) -> None:
-        self._is_founded |= error.kind in _FOUNDED
-        self._answers[seed] = str(error)
+    def _record_refusal(self, seed: str, error: AdminError) -> None:
+        self._cluster_exists |= error.kind in _FORMED_CLUSTER_ERRORS
+        self._last_errors[seed] = str(error)
         if (refusal := (seed, error.kind)) not in self._logged:
             self._logged.add(refusal)
-            level = _LEVELS.get(error.kind, logging.DEBUG)
+            level = _REFUSAL_LOG_LEVELS.get(error.kind, logging.DEBUG)
             _log.log(level, "%s", f"{self.name!r} got no place in cluster {self._cluster!r} from {seed}: {error}")
 
 
-class _Threads(concurrent.futures.ThreadPoolExecutor):
-    """Threads that are not waited for at the end, because their calls end by themselves within a moment."""
+class _DetachedThreadPool(concurrent.futures.ThreadPoolExecutor):
+    """A thread pool whose `with` does not wait for running calls: they return by themselves within a moment."""
 
     def __exit__(self, *_: object) -> None:
         self.shutdown(wait=False, cancel_futures=True)
 
 
-async def _cancel(tasks: Sequence[asyncio.Task[Any]]) -> None:
+async def _cancel_and_wait(tasks: Sequence[asyncio.Task[Any]]) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
@@ -358,21 +366,23 @@ def check_seeds(
         )
     if not is_short_text(name, _NAME_BYTES_MAX):
         raise ConfigError(
-            f"name = {shown(name)}: it must be 1 to {_NAME_BYTES_MAX} bytes of text in UTF-8, unique to the node"
+            f"name = {safe_repr(name)}: it must be 1 to {_NAME_BYTES_MAX} bytes of text in UTF-8, unique to the node"
         )
     listed = _as_list(seeds)
     if not listed:
         raise ConfigError(
-            f"seeds = {shown(seeds)}: it must list the addresses of some nodes, such as "
+            f"seeds = {safe_repr(seeds)}: it must list the addresses of some nodes, such as "
             '["app-0.app:7400", "app-1.app:7400", "app-2.app:7400"], the same on every node'
         )
-    for at, seed in enumerate(listed):
-        check_reachable(f"seeds[{at}]", seed)
-        if any(_same(seed, other) for other in listed[:at]):
-            raise ConfigError(f"seeds[{at}] = {shown(seed)} is listed twice: each node has an address of its own")
+    for position, seed in enumerate(listed):
+        check_reachable(f"seeds[{position}]", seed)
+        if any(_is_same_address(seed, other) for other in listed[:position]):
+            raise ConfigError(
+                f"seeds[{position}] = {safe_repr(seed)} is listed twice: each node has an address of its own"
+            )
     if not isinstance(expect, int) or isinstance(expect, bool) or not 1 <= expect <= len(listed):
         raise ConfigError(
-            f"bootstrap_expect = {shown(expect)}: it must say how many of the seeds form the cluster, from 1 to "
+            f"bootstrap_expect = {safe_repr(expect)}: it must say how many of the seeds form the cluster, from 1 to "
             f"{len(listed)}, the same on every node; 3 is usual"
         )
     return Seeds(name, listed, expect, _own_address(name, listed, advertise), cluster, tls)
@@ -394,10 +404,10 @@ def _own_address(name: str, seeds: Sequence[str], advertise: str | None) -> str:
     )
 
 
-def _same(one: str, other: str) -> bool:
+def _is_same_address(one: str, other: str) -> bool:
     return _canonical(one) == _canonical(other)
 
 
 def _canonical(address: str) -> tuple[str, int]:
     host, port = parse_address("an address", address)
-    return canonical(host), port
+    return canonical_host(host), port

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 from ._core import Entry
 from ._entries import APPLICATION, NOTE, OBJECT
-from ._errors import ConfigError, FatalError, NodeClosedError, shown
+from ._errors import ConfigError, FatalError, NodeClosedError, safe_repr
 from ._snapshots import SnapshotData
 
 if TYPE_CHECKING:
@@ -39,18 +39,18 @@ __all__ = [
     "ObjectsMissing",
     "StateComparison",
     "StateMachine",
-    "ask_durable",
-    "check",
+    "already_claimed_error",
     "check_factory",
+    "check_state_machine",
     "claim",
-    "content",
     "decode_report",
     "digests_of",
     "encode_report",
     "has_batch",
     "has_snapshot",
     "is_claimed",
-    "shared",
+    "read_durable_applied",
+    "value_digest",
 ]
 
 R = TypeVar("R")
@@ -58,7 +58,7 @@ R = TypeVar("R")
 LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError)
 """Errors that may occur on one replica only. If `apply` raises one, the node stops."""
 
-_REPLICATED: Final = (
+_REPLICATED_HINT: Final = (
     "a replicated object, of which a node can have several, by their names: Node(objects={{'its name': {0}()}}), and "
     "in tests Cluster(3, lambda: aioraft.objects.Objects({{'its name': {0}()}}))"
 )
@@ -162,28 +162,28 @@ class StateMachine(abc.ABC, Generic[R]):
 
 
 # The keys are ids, because a state machine may be unhashable, such as a dataclass.
-_used: weakref.WeakValueDictionary[int, StateMachine[Any]] = weakref.WeakValueDictionary()
+_claimed: weakref.WeakValueDictionary[int, StateMachine[Any]] = weakref.WeakValueDictionary()
 
 
 def claim(machine: StateMachine[Any]) -> None:
     """Reserve `machine` for one node. Raises `ConfigError` if it is not a state machine, or another node has it."""
-    check(machine)
+    check_state_machine(machine)
     if is_claimed(machine):
-        raise shared(machine)
-    _used[id(machine)] = machine
+        raise already_claimed_error(machine)
+    _claimed[id(machine)] = machine
 
 
 def is_claimed(machine: StateMachine[Any]) -> bool:
-    return _used.get(id(machine)) is machine
+    return _claimed.get(id(machine)) is machine
 
 
-def shared(machine: StateMachine[Any]) -> ConfigError:
+def already_claimed_error(machine: StateMachine[Any]) -> ConfigError:
     return ConfigError(
-        f"state_machine = {shown(machine)} belongs to another node already: make a new instance for each node"
+        f"state_machine = {safe_repr(machine)} belongs to another node already: make a new instance for each node"
     )
 
 
-def check(machine: StateMachine[Any]) -> None:
+def check_state_machine(machine: StateMachine[Any]) -> None:
     if isinstance(machine, type) and issubclass(machine, StateMachine):
         raise ConfigError(
             f"state_machine = {machine.__name__}: it must be an instance, such as {machine.__name__}(), not the class"
@@ -191,10 +191,12 @@ def check(machine: StateMachine[Any]) -> None:
     from .objects._replicated import Replicated  # not at the top, because it imports this module
 
     if isinstance(machine, Replicated):
-        raise ConfigError(f"state_machine = {shown(machine)}: it is {_REPLICATED.format(type(machine).__name__)}")
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)}: it is {_REPLICATED_HINT.format(type(machine).__name__)}"
+        )
     if not isinstance(machine, StateMachine):
         raise ConfigError(
-            f"state_machine = {shown(machine)}: it must be an instance of a subclass of aioraft.StateMachine"
+            f"state_machine = {safe_repr(machine)}: it must be an instance of a subclass of aioraft.StateMachine"
         )
     for method in ("apply", "apply_batch", "query", "snapshot", "restore", "durable_applied"):
         if _is_async(getattr(machine, method)):
@@ -204,8 +206,8 @@ def check(machine: StateMachine[Any]) -> None:
             )
     if has_snapshot(machine) and not _overrides(machine, "restore"):
         raise ConfigError(
-            f"state_machine = {shown(machine)} has snapshot() and no restore(): a node that starts from its snapshot, "
-            "or is sent one, needs both"
+            f"state_machine = {safe_repr(machine)} has snapshot() and no restore(): a node that starts from its "
+            "snapshot, or is sent one, needs both"
         )
     if inspect.isgeneratorfunction(machine.restore):
         raise ConfigError("state_machine.restore is a generator function, so a call runs nothing: remove its `yield`")
@@ -216,12 +218,12 @@ def check_factory(factory: Callable[[], StateMachine[Any]]) -> None:
 
     if isinstance(factory, Replicated) or not callable(factory):
         raise ConfigError(
-            f"factory = {shown(factory)}: each node needs a state machine of its own, so give what makes one, such as "
-            "the class"
+            f"factory = {safe_repr(factory)}: each node needs a state machine of its own, so give what makes one, such "
+            "as the class"
         )
-    made = typing.get_origin(factory) or factory
-    if isinstance(made, type) and issubclass(made, Replicated):
-        raise ConfigError(f"factory = {made.__name__}: each call makes {_REPLICATED.format(made.__name__)}")
+    origin = typing.get_origin(factory) or factory
+    if isinstance(origin, type) and issubclass(origin, Replicated):
+        raise ConfigError(f"factory = {origin.__name__}: each call makes {_REPLICATED_HINT.format(origin.__name__)}")
 
 
 def has_batch(machine: StateMachine[Any]) -> bool:
@@ -232,19 +234,19 @@ def has_snapshot(machine: StateMachine[Any]) -> bool:
     return _overrides(machine, "snapshot")
 
 
-def ask_durable(machine: StateMachine[Any]) -> tuple[int, int] | None:
+def read_durable_applied(machine: StateMachine[Any]) -> tuple[int, int] | None:
     """Call `durable_applied`. Raises `FatalError` if that raises, and `ConfigError` for a wrong result."""
     try:
         answer = machine.durable_applied()
     except Exception as error:
         raise FatalError(
-            f"durable_applied raised {shown(error)}, so the node has not started: see the cause"
+            f"durable_applied raised {safe_repr(error)}, so the node has not started: see the cause"
         ) from error
     if answer is None or _is_position(answer):
         return answer
     raise ConfigError(
-        f"durable_applied() returned {shown(answer)}: it must be the (index, term) of an entry that was applied, or "
-        "None if there is none yet"
+        f"durable_applied() returned {safe_repr(answer)}: it must be the (index, term) of an entry that was applied, "
+        "or None if there is none yet"
     )
 
 
@@ -266,8 +268,8 @@ def _is_async(method: object) -> bool:
 
 Digests: TypeAlias = Mapping[str, tuple[int, ...]]
 """For each part of the state, a digest of its declared type and one of its content. A part is compared only if both
-nodes have it, with the same type. Tables have a third number: if only one row differs, this number and the second one
-identify the row."""
+nodes have it, with the same type. Tables have a third number: if only one row differs, the second and third numbers
+together identify that row."""
 
 FindKey: TypeAlias = Callable[[str, int], "str | int | None"]
 """Returns the key of a table's row, given the part's name and the row's number in `Table._digest`."""
@@ -276,15 +278,15 @@ PERIOD_NS: Final = 20_000_000_000
 """Replicated time between two comparisons: short enough to reveal a faulty deployment soon, and long enough to cost
 little."""
 
-_KEPT: Final = 32
+_DIGEST_HISTORY_MAX: Final = 32
 """How many of its newest digests a node keeps, to compare them with reports that arrive later."""
 
 _REPORT_TIMEOUT_S: Final = 5.0
 """The deadline for proposing a report, so that a closing node does not wait long for it."""
 
-_PLAIN: Final = frozenset({bool, bytes, float, int, str, type(None)})
+_SCALAR_TYPES: Final = frozenset({bool, bytes, float, int, str, type(None)})
 
-_PARTS_MAX: Final = 1000
+_ELEMENTS_MAX: Final = 1000
 """Results of `apply` with more elements are not compared, because that would take too long. Every 64 characters or
 bytes of a string count as one element."""
 
@@ -292,7 +294,7 @@ _log = logging.getLogger("aioraft.copies")
 
 
 class StateComparison:
-    """What one node knows about the copies of the state on the other nodes."""
+    """Compares this node's state with that of the other nodes, by exchanging digests through the log."""
 
     def __init__(self, encode_note: Callable[[int, bytes], bytes], find_key: FindKey | None = None) -> None:
         """`encode_note` makes the entry that carries a node's report; `find_key` is needed only for tables."""
@@ -306,14 +308,14 @@ class StateComparison:
         self._find_key = find_key
         self._core: Core | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._taken: OrderedDict[int, Digests] = OrderedDict()
-        self._sending: asyncio.Future[Any] | None = None
-        self._differing: dict[int, str] = {}
+        self._digests_by_index: OrderedDict[int, Digests] = OrderedDict()
+        self._pending_report: asyncio.Future[Any] | None = None
+        self._differences: dict[int, str] = {}
 
     def attach(self, core: Core) -> None:
         """Called by the node once it runs."""
         self._core, self._loop = core, asyncio.get_running_loop()
-        for node, difference in self._differing.items():
+        for node, difference in self._differences.items():
             core.set_difference(node, difference)
 
     def compare(self, entry: Entry, digests: Callable[[], Digests]) -> None:
@@ -326,7 +328,7 @@ class StateComparison:
         if is_first:
             return
         try:
-            self._take(entry.index, digests())
+            self._record_digests(entry.index, digests())
         except Exception:
             fields = {"node": self.node, "index": entry.index}
             _log.exception("the state cannot be compared with that of the others", extra={"aioraft": fields})
@@ -335,11 +337,11 @@ class StateComparison:
         """Forget when the next comparison is due, because a snapshot was restored."""
         self.due_ns = 0
 
-    def _take(self, index: int, digests: Digests) -> None:
+    def _record_digests(self, index: int, digests: Digests) -> None:
         """Keep the digests of the state at an entry, and report them to the other nodes."""
-        self._taken[index] = digests
-        if len(self._taken) > _KEPT:
-            self._taken.popitem(last=False)
+        self._digests_by_index[index] = digests
+        if len(self._digests_by_index) > _DIGEST_HISTORY_MAX:
+            self._digests_by_index.popitem(last=False)
         if self._loop is not None:
             self._loop.call_soon(self._report)
 
@@ -352,24 +354,25 @@ class StateComparison:
         if (
             self._core is None
             or self._core.leadership[2] is None
-            or not (self._sending is None or self._sending.done())
+            or not (self._pending_report is None or self._pending_report.done())
         ):
             return
-        index, digests = next(reversed(self._taken.items()))
+        index, digests = next(reversed(self._digests_by_index.items()))
         report = json.dumps([index, digests], separators=(",", ":")).encode()
         with contextlib.suppress(NodeClosedError, FatalError):
-            self._sending = self._core.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
-            self._sending.add_done_callback(lambda sent: sent.cancelled() or sent.exception())  # errors do no harm
+            self._pending_report = self._core.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
+            # A failed report does no harm. Retrieve its exception, so that asyncio does not log it.
+            self._pending_report.add_done_callback(lambda sent: sent.cancelled() or sent.exception())
 
     def receive(self, node: int, report: bytes) -> None:
         """Compare the report of another node with this node's digests. Called inside `apply`."""
         index, theirs = json.loads(report)
-        ours = self._taken.get(index)
+        ours = self._digests_by_index.get(index)
         if node == self.node or ours is None:
             return
         part = next((part for part, digest in sorted(ours.items()) if _differs(digest, theirs.get(part))), None)
         if part is None:
-            if self._differing.pop(node, None) is not None:
+            if self._differences.pop(node, None) is not None:
                 if self._core is not None:
                     self._core.set_difference(node, None)
                 fields = {"node": self.node, "peer": node, "index": index}
@@ -377,8 +380,8 @@ class StateComparison:
                     "the copies of node %d and node %d are equal again", self.node, node, extra={"aioraft": fields}
                 )
             return
-        part = self._name(part, ours[part], theirs[part])
-        if node not in self._differing:
+        part = self._describe_part(part, ours[part], theirs[part])
+        if node not in self._differences:
             _log.error(
                 "the copies of the state differ: %s is not the same on node %d and node %d, as of entry %d; do all "
                 "nodes run the same program, and does what it applies depend on nothing but the log and the state?",
@@ -388,11 +391,11 @@ class StateComparison:
                 index,
                 extra={"aioraft": {"node": self.node, "peer": node, "index": index, "part": part}},
             )
-        self._differing[node] = f"{part} differs on node {node}, as of entry {index}"
+        self._differences[node] = f"{part} differs on node {node}, as of entry {index}"
         if self._core is not None:
-            self._core.set_difference(node, self._differing[node])
+            self._core.set_difference(node, self._differences[node])
 
-    def _name(self, part: str, ours: Sequence[int], theirs: Sequence[int]) -> str:
+    def _describe_part(self, part: str, ours: Sequence[int], theirs: Sequence[int]) -> str:
         """Return the name of the part, with the key of the row if exactly one row of a table differs."""
         if self._find_key is None or len(ours) < 3 or len(theirs) < 3:
             return part
@@ -405,26 +408,26 @@ def _differs(ours: Sequence[int], theirs: Any) -> bool:
     return theirs is not None and theirs[0] == ours[0] and theirs[1] != ours[1]
 
 
-def content(value: Any) -> int | None:
-    """Return a digest of a value. None if it is too large, or if equal values of its type could get other digests."""
-    form = _form(value, [_PARTS_MAX])
+def value_digest(value: Any) -> int | None:
+    """Return a digest of a value. None if it is too large, or if equal values of its type could differ in digest."""
+    form = _canonical_text(value, [_ELEMENTS_MAX])
     return None if form is None else zlib.crc32(form.encode(errors="replace"))
 
 
-def _form(value: Any, left: list[int]) -> str | None:
-    """Return the same text for equal values of builtin types; None for other types, or more than `left` elements.
+def _canonical_text(value: Any, budget: list[int]) -> str | None:
+    """Return the same text for equal values of builtin types; None for other types, or more than `budget` elements.
 
     The order of a dict does not matter, because a snapshot can change it.
     """
     kind: Any = value.__class__
-    left[0] -= 1 + len(value) // 64 if kind in (bytes, str) else 1
-    if left[0] < 0:
+    budget[0] -= 1 + len(value) // 64 if kind in (bytes, str) else 1
+    if budget[0] < 0:
         return None
-    if kind in _PLAIN:
+    if kind in _SCALAR_TYPES:
         return repr(value)
-    if kind not in (dict, list, tuple) or len(value) > left[0]:
+    if kind not in (dict, list, tuple) or len(value) > budget[0]:
         return None
-    forms = [_form(part, left) for part in (value.items() if kind is dict else value)]
+    forms = [_canonical_text(part, budget) for part in (value.items() if kind is dict else value)]
     texts = [form for form in forms if form is not None]
     if len(texts) < len(forms):
         return None
@@ -435,13 +438,13 @@ def _form(value: Any, left: list[int]) -> str | None:
 # `objects._caller`). A node without objects sends an empty list. It builds the note from the bytes below, because
 # msgspec may not be installed.
 
-_BEGINNING: Final = b"\x85\xa4node\xcf"
-_MIDDLE: Final = b"\xa5knows\x80\xa3new\x80\xa4asks\xc2\xa5state\xc6"
-_FRAME: Final = struct.Struct(f">{len(_BEGINNING)}sQ{len(_MIDDLE)}sI")
+_NOTE_PREFIX: Final = b"\x85\xa4node\xcf"
+_NOTE_MIDDLE: Final = b"\xa5knows\x80\xa3new\x80\xa4asks\xc2\xa5state\xc6"
+_FRAME: Final = struct.Struct(f">{len(_NOTE_PREFIX)}sQ{len(_NOTE_MIDDLE)}sI")
 
 
 def encode_report(node: int, report: bytes) -> bytes:
-    return _FRAME.pack(_BEGINNING, node, _MIDDLE, len(report)) + report
+    return _FRAME.pack(_NOTE_PREFIX, node, _NOTE_MIDDLE, len(report)) + report
 
 
 def decode_report(note: bytes) -> tuple[int, bytes] | None:
@@ -449,10 +452,10 @@ def decode_report(note: bytes) -> tuple[int, bytes] | None:
     if len(note) < _FRAME.size:
         return None
     beginning, node, middle, _ = _FRAME.unpack_from(note)
-    return (node, note[_FRAME.size :]) if (beginning, middle) == (_BEGINNING, _MIDDLE) else None
+    return (node, note[_FRAME.size :]) if (beginning, middle) == (_NOTE_PREFIX, _NOTE_MIDDLE) else None
 
 
-_kind = operator.attrgetter("kind")
+_entry_kind = operator.attrgetter("kind")
 
 
 class ObjectsMissing(BaseException):
@@ -464,7 +467,7 @@ class ObjectsMissing(BaseException):
 
 
 class ComparedMachine:
-    """Stands between the core and a state machine, and compares the state with that of the other nodes.
+    """Wraps the application's state machine for the core, and compares its state with that of the other nodes.
 
     The state machine sees only the entries of `Node.propose`. The state is compared after the first of them in each
     period of 20 seconds.
@@ -490,17 +493,17 @@ class ComparedMachine:
     def apply_batch(self, entries: Sequence[Entry]) -> Any:
         """Apply several entries. The batch is split after each entry at which the state is compared."""
         # Replicated time never decreases, so only the last entry's time must be checked.
-        if entries[-1].timestamp_ns < self.copies.due_ns and set(map(_kind, entries)) == {APPLICATION}:
+        if entries[-1].timestamp_ns < self.copies.due_ns and set(map(_entry_kind, entries)) == {APPLICATION}:
             return self._apply_batch(entries)
         results: list[Any] = []
         begin = 0
-        for at, entry in enumerate(entries):
+        for position, entry in enumerate(entries):
             is_note = entry.kind != APPLICATION
             if not is_note and entry.timestamp_ns < self.copies.due_ns:
                 continue
-            end = at if is_note else at + 1
+            end = position if is_note else position + 1
             results += self._apply_batch(entries[begin:end]) if begin < end else ()
-            begin = at + 1
+            begin = position + 1
             if is_note:
                 self._receive(entry)
                 results.append(None)
@@ -529,5 +532,5 @@ class ComparedMachine:
 
 
 def digests_of(machine: StateMachine[Any], result: Any) -> Digests:
-    found = {"what apply returned": content(result), "state_digest()": content(machine.state_digest())}
+    found = {"what apply returned": value_digest(result), "state_digest()": value_digest(machine.state_digest())}
     return {part: (0, digest) for part, digest in found.items() if digest is not None}

@@ -1,6 +1,6 @@
 """`Status`: the role, indexes and counters of a node. `GroupInfo`: a row in the list of a cluster's groups.
 
-A field of `Status` is also in src/port/status.rs, src/driver/node/status.rs and src/bridge/status.rs. A figure of
+A field of `Status` is also in src/port/status.rs, src/driver/node/status.rs and src/bridge/status.rs. A field of
 `Metrics` is in src/bridge/metrics.rs, `_metrics` and `prometheus` as well.
 """
 
@@ -21,10 +21,10 @@ __all__ = [
     "PeerStatus",
     "Role",
     "Status",
+    "describe_disconnected_peers",
     "failures_tolerated",
     "from_core",
     "group_info_from_core",
-    "troubles_of",
     "why_no_leader",
 ]
 
@@ -32,7 +32,7 @@ Role: TypeAlias = Literal[
     "leader", "follower", "candidate", "pre-candidate", "learner", "forming", "client", "closed", "stopped"
 ]
 """The role of a node in its cluster. It is "forming" until all founding members have been connected once. A "learner"
-does not vote. The role "client" means that the figures are those of the node that a client uses. A node that has ended
+does not vote. The role "client" means that the values are those of the node that a client uses. A node that has ended
 is "closed", or "stopped" if it stopped by itself. Its status then shows no leader and no connection."""
 
 PeerState: TypeAlias = Literal["probe", "replicate", "snapshot"]
@@ -80,7 +80,7 @@ class GroupCounts:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
-    """Figures about a node. Times are in nanoseconds, counters begin at the node's start."""
+    """A node's role, indexes and counters. Times are in nanoseconds, counters begin at the node's start."""
 
     id: int
     """This node's id."""
@@ -159,8 +159,8 @@ class Status:
     @property
     def voters_connected(self) -> int:
         """How many voters this node is connected to, itself included."""
-        runs = self.role not in ("closed", "stopped")
-        return (self.votes and runs) + sum(peer.votes and peer.connected for peer in self.peers)
+        is_running = self.role not in ("closed", "stopped")
+        return (self.votes and is_running) + sum(peer.votes and peer.connected for peer in self.peers)
 
     @property
     def failures_tolerated(self) -> int:
@@ -179,8 +179,8 @@ def from_core(figures: dict[str, Any]) -> Status:
     return Status(**figures, peers=peers, groups=None if groups is None else GroupCounts(**groups))
 
 
-def troubles_of(status: Status) -> str:
-    """Say which peers this node is not connected to, and why; "" if there are none."""
+def describe_disconnected_peers(status: Status) -> str:
+    """Return a text that lists the disconnected peers with a known reason; "" if there are none."""
     return "; ".join(f"node {peer.id}: {peer.trouble}" for peer in status.peers if peer.trouble is not None)
 
 
@@ -189,7 +189,7 @@ NO_LEADER: Final = "there was no leader: is a majority of the members running, a
 
 
 def why_no_leader(status: Status) -> str:
-    troubles = troubles_of(status)
+    troubles = describe_disconnected_peers(status)
     if status.role == "forming":
         return f"the cluster is not formed yet, which takes all its members once; {troubles or 'it is being formed'}"
     if troubles:

@@ -30,11 +30,11 @@ from typing import Any, Final, TypeVar, cast, overload
 
 from ._calls import Calls
 from ._config import warn_if_milliseconds
-from ._errors import RaftError, shown
+from ._errors import RaftError, safe_repr
 from ._node import Node
 from ._status import Status
-from ._web._admin import RETRY_AFTER_S, SLOW_READER_S, Admin, Recorder, Request, member_urls, refusal
-from ._web._leaving import SIGNALS, Leaving, hand_over, running
+from ._web._admin import RETRY_AFTER_S, SLOW_READER_S, Admin, Recorder, Request, member_urls, refusal_for
+from ._web._shutdown import SIGNALS, GracefulShutdown, hand_over, running
 
 try:
     from aiohttp import (
@@ -58,8 +58,8 @@ __all__ = ["NODE", "admin", "hand_over", "linearizable", "on_leader", "setup"]
 
 C = TypeVar("C", bound=Calls[Any])
 
-_LEAVING: Final[web.AppKey[list[Leaving]]] = web.AppKey("aioraft.leaving", list)
-_ANSWERS: Final[web.AppKey[bool]] = web.AppKey("aioraft.answers_errors", bool)
+_LEAVING: Final[web.AppKey[list[GracefulShutdown]]] = web.AppKey("aioraft.leaving", list)
+_ANSWERS_ERRORS: Final[web.AppKey[bool]] = web.AppKey("aioraft.answers_errors", bool)
 
 
 def setup(
@@ -90,26 +90,26 @@ def setup(
     `answers_errors=False`, aiohttp answers 500 or 504 without a reason.
     """
     warn_if_milliseconds("linger", linger)
-    where: web.AppKey[C] = cast("web.AppKey[C]", NODE) if key is None else key
-    if where in app:
-        raise ValueError(f"the application has a node under {where!r} already: give this one a key of its own")
-    app[where] = node
+    node_key: web.AppKey[C] = cast("web.AppKey[C]", NODE) if key is None else key
+    if node_key in app:
+        raise ValueError(f"the application has a node under {node_key!r} already: give this one a key of its own")
+    app[node_key] = node
     if _FORWARDER not in app:
         app[_FORWARDER] = _Forwarder()
         app[_LEAVING] = []
-    if answers_errors and _ANSWERS not in app:
-        app[_ANSWERS] = True
+    if answers_errors and _ANSWERS_ERRORS not in app:
+        app[_ANSWERS_ERRORS] = True
         answer_errors(app)
 
     async def lifetime(app: web.Application) -> AsyncIterator[None]:
         async with running(node):
             if _is_run_by_aiohttp():
-                _leaving(app).add(node, linger)
+                _shutdown_handler(app).add(node, linger)
             yield
             await app[_FORWARDER].close()
 
     app.cleanup_ctx.append(lifetime)
-    return where
+    return node_key
 
 
 def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] = ()) -> web.Application:
@@ -130,12 +130,12 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
     pages of the members and of `origins`, such as "https://raft.example.org", can read the answers. `node` may be a
     client, and need not be started yet. Raises `ConfigError`.
     """
-    answers = Admin(node, token, origins)
+    endpoints = Admin(node, token, origins)
     app = web.Application()
 
     async def answer(request: web.Request) -> web.StreamResponse:
         path = request.match_info["path"]
-        asked = Request(
+        admin_request = Request(
             method=request.method,
             mount=request.path[: len(request.path) - len(path)],
             path=path,
@@ -143,7 +143,7 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
             body=request.content.iter_any(),
             query=request.query,
         )
-        answer = await answers.answer(asked)
+        answer = await endpoints.answer(admin_request)
         if isinstance(answer.body, bytes):
             return web.Response(status=answer.status, body=answer.body, headers=answer.headers)
         return await _stream(request, web.StreamResponse(status=answer.status, headers=answer.headers), answer.body)
@@ -156,7 +156,7 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
         yield
 
     async def end(_: web.Application) -> None:
-        answers.end()
+        endpoints.end()
 
     app.router.add_route("*", "/{path:.*}", answer)
     app.router.add_route("*", "", add_slash)
@@ -181,12 +181,12 @@ async def _stream(
     return response
 
 
-def _leaving(app: web.Application) -> Leaving:
+def _shutdown_handler(app: web.Application) -> GracefulShutdown:
     """Return the handler of this application's signals, which is made for its first node."""
     if not app[_LEAVING]:
-        leaving = Leaving(_exit)
-        for number in SIGNALS:
-            asyncio.get_running_loop().add_signal_handler(number, leaving.take, number)
+        leaving = GracefulShutdown(_exit)
+        for signal_number in SIGNALS:
+            asyncio.get_running_loop().add_signal_handler(signal_number, leaving.on_signal, signal_number)
         app[_LEAVING].append(leaving)
     return app[_LEAVING][0]
 
@@ -196,10 +196,10 @@ def _exit(_: int) -> None:
 
 
 def _is_run_by_aiohttp() -> bool:
-    """Whether `web.run_app` handles signals. Other handlers are left as they are."""
+    """Whether `web.run_app` handles the signals. Only aiohttp's own signal handlers may be replaced."""
     task = asyncio.current_task()
-    runs = getattr(web, "_run_app", None)
-    is_run_app = runs is not None and getattr(task and task.get_coro(), "cr_code", None) is runs.__code__
+    run_app = getattr(web, "_run_app", None)
+    is_run_app = run_app is not None and getattr(task and task.get_coro(), "cr_code", None) is run_app.__code__
     return is_run_app and callable(signal.getsignal(signal.SIGTERM))
 
 
@@ -239,9 +239,9 @@ def on_leader(
 
 def _on_leader(handler: Handler, *, proxy: bool, key: web.AppKey[Any]) -> Handler:
     @functools.wraps(handler)
-    async def lead(request: web.Request) -> web.StreamResponse:
+    async def wrapper(request: web.Request) -> web.StreamResponse:
         node: Calls[Any] = request.config_dict[key]
-        with _saying_why():
+        with _unavailable_on_error():
             status = node.status()
         if status.role == "leader":
             return await handler(request)
@@ -253,13 +253,13 @@ def _on_leader(handler: Handler, *, proxy: bool, key: web.AppKey[Any]) -> Handle
         target = url + request.rel_url.raw_path_qs
         if not proxy or request.headers.get("upgrade", "").lower() == "websocket":
             raise web.HTTPTemporaryRedirect(target)
-        if was_passed_on(request):
+        if _was_forwarded(request):
             raise unavailable("this node was taken for the leader, and is not: an election is under way")
-        return await request.config_dict[_FORWARDER].pass_on(
-            request, target, functools.partial(_is_there, node, status.leader)
+        return await request.config_dict[_FORWARDER].forward(
+            request, target, functools.partial(_is_leader_alive, node, status.leader)
         )
 
-    return lead
+    return wrapper
 
 
 def _why_no_url(node: Calls[Any], status: Status) -> str:
@@ -267,13 +267,13 @@ def _why_no_url(node: Calls[Any], status: Status) -> str:
         return "this application has a client, and on_leader needs a node: run it where the nodes are"
     given = next((peer.metadata.get("http") for peer in status.peers if peer.id == status.leader), None)
     if given:
-        return f"node {status.leader} leads, and its HTTP address {shown(given)} is not a URL like http://10.0.0.1:8080"
+        return f"node {status.leader} leads, and its HTTP address {safe_repr(given)} is not a URL like http://10.0.0.1:8080"
     # This may be temporary: a node publishes its metadata shortly after its start.
     return f"node {status.leader} leads, and has given no HTTP address: its Node(metadata=) needs an 'http'"
 
 
-def _is_there(node: Calls[Any], leader: int) -> bool:
-    """Whether the node `leader` still leads, or is connected, and could finish what it began as the leader."""
+def _is_leader_alive(node: Calls[Any], leader: int) -> bool:
+    """Whether the node `leader` still leads or is still connected. It may then finish a forwarded request."""
     status = node.status()
     return status.leader == leader or any(peer.id == leader and peer.connected for peer in status.peers)
 
@@ -297,13 +297,13 @@ def linearizable(
 
 def _linearizable(handler: Handler, *, key: web.AppKey[Any]) -> Handler:
     @functools.wraps(handler)
-    async def read(request: web.Request) -> web.StreamResponse:
+    async def wrapper(request: web.Request) -> web.StreamResponse:
         node: Calls[Any] = request.config_dict[key]
-        with _saying_why():
+        with _unavailable_on_error():
             await node.read_barrier()
         return await handler(request)
 
-    return read
+    return wrapper
 
 
 def unavailable(reason: str) -> web.HTTPServiceUnavailable:
@@ -312,12 +312,12 @@ def unavailable(reason: str) -> web.HTTPServiceUnavailable:
 
 
 @contextlib.contextmanager
-def _saying_why() -> Generator[None, None, None]:
+def _unavailable_on_error() -> Generator[None, None, None]:
     """Answer 503 if the node does not know who leads, or cannot confirm a read."""
     try:
         yield
     except RaftError as error:
-        refused = refusal(error)
+        refused = refusal_for(error)
         if refused is None:
             raise
         raise unavailable(refused.text) from error
@@ -335,12 +335,12 @@ def answer_errors(app: web.Application) -> None:
         try:
             return await handler(request)
         except RaftError as error:
-            outer = itertools.takewhile(lambda one: one is not app, request.match_info.apps)
+            outer = itertools.takewhile(lambda other: other is not app, request.match_info.apps)
             # A client would read a second answer as the rest of the first one.
             has_begun = request.writer.output_size > 0
-            if has_begun or any(one.middlewares for one in outer):
+            if has_begun or any(other.middlewares for other in outer):
                 raise
-            refused = refusal(error)
+            refused = refusal_for(error)
             if refused is None:
                 raise
             return web.Response(status=refused.status, text=refused.text, headers=refused.headers)
@@ -350,8 +350,8 @@ def answer_errors(app: web.Application) -> None:
 
 # Forwarding requests to the leader
 
-_PASSED_ON: Final = "Aioraft-Passed-On"
-"""Marks a request from another node. Two nodes that take each other for the leader would forward it back and forth."""
+_FORWARDED_HEADER: Final = "Aioraft-Passed-On"
+"""Marks a forwarded request. Otherwise two nodes that each regard the other as leader would forward it in a loop."""
 
 # These headers are about one connection (RFC 9110, 7.6.1), and so are those that "Connection" names.
 _HOP_BY_HOP: Final = frozenset(
@@ -386,10 +386,12 @@ class _Forwarder:
         if self._session is not None:
             await self._session.close()
 
-    async def pass_on(self, request: web.Request, target: str, is_there: Callable[[], bool]) -> web.StreamResponse:
+    async def forward(
+        self, request: web.Request, target: str, is_leader_alive: Callable[[], bool]
+    ) -> web.StreamResponse:
         """Forward a request to `target`, and stream the answer back.
 
-        Gives up once `is_there` returns false and no data has arrived for `_SILENCE_S`.
+        Gives up once `is_leader_alive` returns false and no data has arrived for `_SILENCE_S`.
 
         The answer is 503 if the leader certainly did not get the request, and 502 if it may have carried it out.
         The answer names no addresses: they are only in the log messages.
@@ -403,40 +405,40 @@ class _Forwarder:
                 timeout=ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S),
                 skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
             )
-        headers = _end_to_end(request.headers)
+        headers = _end_to_end_headers(request.headers)
         if _is_decompressed(request):
             # The body is forwarded without compression, as a handler here would read it.
             headers.popall("Content-Encoding", None)
             headers.popall("Content-Length", None)
-        headers[_PASSED_ON] = "1"
-        answer: web.StreamResponse | None = None
+        headers[_FORWARDED_HEADER] = "1"
+        response: web.StreamResponse | None = None
         try:
             async with (
-                _until_gone(is_there) as note_answer,
+                _timeout_if_leader_lost(is_leader_alive) as record_activity,
                 self._session.request(
                     request.method,
                     target,
                     headers=headers,
                     data=request.content if request.can_read_body else None,
                     allow_redirects=False,
-                ) as answered,
+                ) as upstream,
             ):
-                note_answer()
-                answer = web.StreamResponse(
-                    status=answered.status, reason=answered.reason, headers=_end_to_end(answered.headers)
+                record_activity()
+                response = web.StreamResponse(
+                    status=upstream.status, reason=upstream.reason, headers=_end_to_end_headers(upstream.headers)
                 )
-                await answer.prepare(request)
-                async for part in answered.content.iter_any():
-                    note_answer()
-                    await answer.write(part)
-                await answer.write_eof()
-                return answer
+                await response.prepare(request)
+                async for part in upstream.content.iter_any():
+                    record_activity()
+                    await response.write(part)
+                await response.write_eof()
+                return response
         except ClientConnectorError as error:
             _log.warning("a request could not be passed on to the leader: %s", error)
             raise unavailable("the leader cannot be reached: try again") from error
         except (ClientError, TimeoutError) as error:
-            if answer is not None and answer.prepared:
-                raise  # the client has half an answer: break the connection, so that it is not taken for a whole one
+            if response is not None and response.prepared:
+                raise  # break the connection, so that the client does not treat a partial answer as complete
             _log.warning("the leader has not answered a request that was passed on: %r", error)
             raise web.HTTPBadGateway(
                 text="the leader did not answer, but may have carried out the request: check before you repeat it"
@@ -444,27 +446,27 @@ class _Forwarder:
 
 
 @contextlib.asynccontextmanager
-async def _until_gone(is_there: Callable[[], bool]) -> AsyncGenerator[Callable[[], None]]:
-    """Raise TimeoutError in the body once `is_there` returns false and no data has arrived for `_SILENCE_S`.
+async def _timeout_if_leader_lost(is_leader_alive: Callable[[], bool]) -> AsyncGenerator[Callable[[], None]]:
+    """Raise TimeoutError in the body once `is_leader_alive` returns false and no data has arrived for `_SILENCE_S`.
 
     Yields a function to call when data has arrived.
     """
     loop = asyncio.get_running_loop()
-    answered_at = loop.time()
+    last_data_at = loop.time()
 
-    def note_answer() -> None:
-        nonlocal answered_at
-        answered_at = loop.time()
+    def record_activity() -> None:
+        nonlocal last_data_at
+        last_data_at = loop.time()
 
     async def watch(limit: asyncio.Timeout) -> None:
-        while is_there() or loop.time() - answered_at < _SILENCE_S:  # noqa: ASYNC110 - neither has an event
+        while is_leader_alive() or loop.time() - last_data_at < _SILENCE_S:  # noqa: ASYNC110 - neither has an event
             await asyncio.sleep(_CHECK_INTERVAL_S)
         limit.reschedule(loop.time())
 
     async with asyncio.timeout(None) as limit:
         watching = asyncio.create_task(watch(limit))
         try:
-            yield note_answer
+            yield record_activity
         finally:
             watching.cancel()
 
@@ -476,11 +478,11 @@ def _is_decompressed(request: web.Request) -> bool:
     return is_known and bool(settings.get("auto_decompress", True))
 
 
-def was_passed_on(request: web.Request) -> bool:
-    return _PASSED_ON in request.headers
+def _was_forwarded(request: web.Request) -> bool:
+    return _FORWARDED_HEADER in request.headers
 
 
-def _end_to_end(headers: CIMultiDictProxy[str]) -> CIMultiDict[str]:
+def _end_to_end_headers(headers: CIMultiDictProxy[str]) -> CIMultiDict[str]:
     """Return the headers that are not about a single connection."""
     named = {name.strip().lower() for value in headers.getall("Connection", ()) for name in value.split(",")}
     dropped = _HOP_BY_HOP | named

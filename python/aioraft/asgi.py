@@ -21,8 +21,8 @@ from typing import Any, TypeAlias, TypeVar
 from ._calls import Calls
 from ._config import warn_if_milliseconds
 from ._errors import RaftError
-from ._web._admin import SLOW_READER_S, Admin, Answer, Recorder, Request, refusal
-from ._web._leaving import hand_over, handle_signals_first, running
+from ._web._admin import SLOW_READER_S, Admin, Answer, Recorder, Request, refusal_for
+from ._web._shutdown import hand_over, handle_signals_first, running
 
 __all__ = ["admin", "hand_over", "lifespan"]
 
@@ -60,7 +60,7 @@ def lifespan(
     warn_if_milliseconds("linger", linger)
 
     @contextlib.asynccontextmanager
-    async def live(app: A) -> AsyncGenerator[Any, None]:
+    async def run_node(app: A) -> AsyncGenerator[Any, None]:
         if answers_errors:
             _answer_errors(app)
         async with running(node):
@@ -75,7 +75,7 @@ def lifespan(
                 undo()
                 Recorder.of(node).end()
 
-    return live
+    return run_node
 
 
 def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] = ()) -> Application:
@@ -83,7 +83,7 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
 
     See `aioraft.aiohttp.admin` for its paths and arguments.
     """
-    answers = Admin(node, token, origins)
+    endpoints = Admin(node, token, origins)
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":
@@ -91,30 +91,30 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
         if scope["type"] != "http":
             return
         root: str = scope.get("root_path", "")
-        below = scope["path"].removeprefix(root)  # some servers include the root path, and some do not
-        if not below:
-            await _say(Answer(308, b"", {"Location": f"{root}/"}), receive, send)
+        subpath = scope["path"].removeprefix(root)  # some servers include the root path, and some do not
+        if not subpath:
+            await _send_response(Answer(308, b"", {"Location": f"{root}/"}), receive, send)
             return
         headers = {name.decode("latin-1"): value.decode(errors="surrogateescape") for name, value in scope["headers"]}
         query = dict(urllib.parse.parse_qsl(scope.get("query_string", b"").decode("latin-1"), keep_blank_values=True))
-        asked = Request(
+        request = Request(
             method=scope["method"],
             mount=f"{root}/",
-            path=below[1:],
+            path=subpath[1:],
             headers=headers,
-            body=_body(receive),
+            body=_read_body(receive),
             query=query,
         )
-        answer = await answers.answer(asked)
+        answer = await endpoints.answer(request)
         if not isinstance(answer.body, bytes):
             handle_signals_first(node)  # otherwise the server would wait for this stream at SIGTERM
-        await _say(answer, receive, send)
+        await _send_response(answer, receive, send)
 
     return app
 
 
-class _Answering:
-    """An ASGI application that answers the requests in which `app` raises an error of aioraft."""
+class _ErrorMiddleware:
+    """ASGI middleware that turns an error of aioraft, raised by `app`, into an HTTP response."""
 
     def __init__(self, app: Application) -> None:
         self._app = app
@@ -122,23 +122,23 @@ class _Answering:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         has_begun = scope["type"] != "http"
 
-        async def watched(message: Message) -> None:
+        async def tracking_send(message: Message) -> None:
             nonlocal has_begun
             has_begun = True
             await send(message)
 
         try:
-            await self._app(scope, receive, watched)
+            await self._app(scope, receive, tracking_send)
         except RaftError as error:
-            refused = None if has_begun else refusal(error)
+            refused = None if has_begun else refusal_for(error)
             if refused is None:
                 raise
             headers = {"Content-Type": "text/plain; charset=utf-8", **refused.headers}
-            await _say(Answer(refused.status, refused.text.encode(), headers), receive, send)
+            await _send_response(Answer(refused.status, refused.text.encode(), headers), receive, send)
 
 
 def _answer_errors(app: Any) -> None:
-    """Put `_Answering` where Starlette would answer 500, so that the application's own handlers come first."""
+    """Put `_ErrorMiddleware` where Starlette would answer 500, so that the application's own handlers come first."""
     starlette = sys.modules.get("starlette.middleware.errors")
     if starlette is None or not hasattr(app, "build_middleware_stack"):
         return
@@ -147,11 +147,11 @@ def _answer_errors(app: Any) -> None:
     layer = app.middleware_stack
     while layer is not None and not isinstance(layer, starlette.ServerErrorMiddleware):
         layer = getattr(layer, "app", None)  # another layer, such as tracing, may be outside it
-    if layer is not None and layer.handler is None and not isinstance(layer.app, _Answering):
-        layer.app = _Answering(layer.app)
+    if layer is not None and layer.handler is None and not isinstance(layer.app, _ErrorMiddleware):
+        layer.app = _ErrorMiddleware(layer.app)
 
 
-async def _body(receive: Receive) -> AsyncIterator[bytes]:
+async def _read_body(receive: Receive) -> AsyncIterator[bytes]:
     has_more = True
     while has_more:
         message = await receive()
@@ -159,7 +159,7 @@ async def _body(receive: Receive) -> AsyncIterator[bytes]:
         has_more = message.get("more_body", False)  # False also if the client has disconnected
 
 
-async def _say(answer: Answer, receive: Receive, send: Send) -> None:
+async def _send_response(answer: Answer, receive: Receive, send: Send) -> None:
     headers = [(name.lower().encode(), value.encode("latin-1")) for name, value in answer.headers.items()]
     if isinstance(answer.body, bytes):
         headers.append((b"content-length", str(len(answer.body)).encode()))
@@ -167,18 +167,18 @@ async def _say(answer: Answer, receive: Receive, send: Send) -> None:
     if isinstance(answer.body, bytes):
         await send({"type": "http.response.body", "body": answer.body})
         return
-    leaving = asyncio.ensure_future(_wait_gone(receive))
+    disconnected = asyncio.ensure_future(_wait_for_disconnect(receive))
     try:
         async for part in answer.body:
-            if leaving.done():
+            if disconnected.done():
                 return
             async with asyncio.timeout(SLOW_READER_S):
                 await send({"type": "http.response.body", "body": part, "more_body": True})
         await send({"type": "http.response.body", "body": b""})
     finally:
-        leaving.cancel()
+        disconnected.cancel()
 
 
-async def _wait_gone(receive: Receive) -> None:
+async def _wait_for_disconnect(receive: Receive) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass

@@ -36,20 +36,20 @@ except ImportError as _missing:
 
 __all__ = ["RaftCollector"]
 
-_COMMON: Final = ["cluster", "node"]
+_COMMON_LABELS: Final = ["cluster", "node"]
 
-Sample: TypeAlias = tuple[str, float]  # the value of the metric's own label, and the figure
+Sample: TypeAlias = tuple[str, float]  # the value of the metric's own label, and the sample's value
 
 
 class RaftCollector(Collector):
-    """Collects the figures of nodes and clients for prometheus-client at each scrape.
+    """Collects the metrics of nodes and clients for prometheus-client at each scrape.
 
     Give all nodes and clients of a process to one collector, because a registry accepts each metric only once. Every
     series has the labels `cluster` and `node`, which is the node's id, or "client" ("client-2" and so on for further
     clients).
 
     Any thread may scrape, and never waits for the event loop. A node has no series before its start; after its end it
-    has the last figures, and `aioraft_up` is 0.
+    has the last values, and `aioraft_up` is 0.
     """
 
     def __init__(self, *nodes: Calls[Any]) -> None:
@@ -57,20 +57,20 @@ class RaftCollector(Collector):
         self._nodes = nodes
 
     def describe(self) -> Iterator[Metric]:
-        """Yield all metrics that `collect` may yield, without figures."""
+        """Yield all metrics that `collect` may yield, without samples."""
         for family in _FAMILIES:
             yield family.empty()
 
     def collect(self) -> Iterator[Metric]:
-        """Yield all metrics with the present figures."""
-        looks = list(self._look())
+        """Yield all metrics with their current values."""
+        readings = list(self._read_nodes())
         for family in _FAMILIES:
             metric = family.empty()
-            for labels, status, metrics in looks:
+            for labels, status, metrics in readings:
                 family.fill(metric, labels, status, metrics)
             yield metric
 
-    def _look(self) -> Iterator[tuple[list[str], Status, Metrics]]:
+    def _read_nodes(self) -> Iterator[tuple[list[str], Status, Metrics]]:
         clients = 0
         for node in self._nodes:
             name = ""
@@ -85,7 +85,7 @@ class RaftCollector(Collector):
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class _Figures:
+class _ScalarFamily:
     """A counter or a gauge."""
 
     kind: type[CounterMetricFamily] | type[GaugeMetricFamily]
@@ -95,17 +95,17 @@ class _Figures:
     samples: Callable[[Status, Metrics], Iterable[Sample]]
 
     def empty(self) -> Metric:
-        labels = _COMMON if self.label is None else [*_COMMON, self.label]
+        labels = _COMMON_LABELS if self.label is None else [*_COMMON_LABELS, self.label]
         return self.kind(self.name, self.text, labels=labels)
 
     def fill(self, metric: Metric, labels: list[str], status: Status, metrics: Metrics) -> None:
         assert isinstance(metric, (CounterMetricFamily, GaugeMetricFamily))  # noqa: S101 - what `empty` has made
-        for own, value in self.samples(status, metrics):
-            metric.add_metric(labels if self.label is None else [*labels, own], value)
+        for label_value, value in self.samples(status, metrics):
+            metric.add_metric(labels if self.label is None else [*labels, label_value], value)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class _Durations:
+class _HistogramFamily:
     """A histogram."""
 
     name: str
@@ -113,7 +113,7 @@ class _Durations:
     histogram: Callable[[Metrics], Histogram]
 
     def empty(self) -> Metric:
-        return HistogramMetricFamily(self.name, self.text, labels=_COMMON)
+        return HistogramMetricFamily(self.name, self.text, labels=_COMMON_LABELS)
 
     def fill(self, metric: Metric, labels: list[str], _: Status, metrics: Metrics) -> None:
         assert isinstance(metric, HistogramMetricFamily)  # noqa: S101 - what `empty` has made
@@ -125,30 +125,30 @@ class _Durations:
         metric.add_metric(labels, buckets, histogram.sum_s)
 
 
-def _gauge(name: str, text: str, value: Callable[[Status, Metrics], float]) -> _Figures:
-    return _Figures(GaugeMetricFamily, name, text, None, lambda status, metrics: [("", value(status, metrics))])
+def _gauge(name: str, text: str, value: Callable[[Status, Metrics], float]) -> _ScalarFamily:
+    return _ScalarFamily(GaugeMetricFamily, name, text, None, lambda status, metrics: [("", value(status, metrics))])
 
 
-def _node_gauge(name: str, text: str, value: Callable[[Status, Metrics], float | None]) -> _Figures:
+def _node_gauge(name: str, text: str, value: Callable[[Status, Metrics], float | None]) -> _ScalarFamily:
     """A gauge that only nodes have, and only while its value is known."""
 
     def samples(status: Status, metrics: Metrics) -> list[Sample]:
         found = None if status.role == "client" else value(status, metrics)
         return [] if found is None else [("", found)]
 
-    return _Figures(GaugeMetricFamily, name, text, None, samples)
+    return _ScalarFamily(GaugeMetricFamily, name, text, None, samples)
 
 
-def _gauges(name: str, text: str, label: str, samples: Callable[[Status, Metrics], Iterable[Sample]]) -> _Figures:
-    return _Figures(GaugeMetricFamily, name, text, label, samples)
+def _gauges(name: str, text: str, label: str, samples: Callable[[Status, Metrics], Iterable[Sample]]) -> _ScalarFamily:
+    return _ScalarFamily(GaugeMetricFamily, name, text, label, samples)
 
 
-def _counter(name: str, text: str, value: Callable[[Metrics], float]) -> _Figures:
-    return _Figures(CounterMetricFamily, name, text, None, lambda _, metrics: [("", value(metrics))])
+def _counter(name: str, text: str, value: Callable[[Metrics], float]) -> _ScalarFamily:
+    return _ScalarFamily(CounterMetricFamily, name, text, None, lambda _, metrics: [("", value(metrics))])
 
 
-def _counters(name: str, text: str, label: str, samples: Callable[[Metrics], Iterable[Sample]]) -> _Figures:
-    return _Figures(CounterMetricFamily, name, text, label, lambda _, metrics: samples(metrics))
+def _counters(name: str, text: str, label: str, samples: Callable[[Metrics], Iterable[Sample]]) -> _ScalarFamily:
+    return _ScalarFamily(CounterMetricFamily, name, text, label, lambda _, metrics: samples(metrics))
 
 
 def _proposals(metrics: Metrics) -> list[Sample]:
@@ -180,7 +180,7 @@ def _voters(status: Status, _: Metrics) -> list[Sample]:
     return [("connected", connected), ("missing", status.voters - connected)]
 
 
-_FAMILIES: Final[list[_Figures | _Durations]] = [
+_FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
     _gauge("aioraft_up", "1 while it runs.", lambda status, _: status.role not in ("closed", "stopped")),
     _gauge("aioraft_is_leader", "1 while this node leads.", lambda status, _: status.role == "leader"),
     _gauge("aioraft_has_leader", "1 while it knows of a leader.", lambda status, _: status.leader is not None),
@@ -221,7 +221,7 @@ _FAMILIES: Final[list[_Figures | _Durations]] = [
     _gauge("aioraft_log_bytes", "Bytes of the log's files.", lambda status, _: status.log_bytes),
     _gauge("aioraft_snapshot_bytes", "Bytes of the newest snapshot.", lambda status, _: status.snapshot_bytes),
     _counters("aioraft_proposals", "Proposals of this process, by outcome.", "outcome", _proposals),
-    _Durations(
+    _HistogramFamily(
         "aioraft_proposal_duration_seconds",
         "From the call to the result, of proposals that were applied.",
         lambda metrics: metrics.proposals.latency,
@@ -245,13 +245,13 @@ _FAMILIES: Final[list[_Figures | _Durations]] = [
         "outcome",
         lambda metrics: [("answered", metrics.reads.answered), ("failed", metrics.reads.failed)],
     ),
-    _Durations(
+    _HistogramFamily(
         "aioraft_read_duration_seconds",
         "From the call to the answer, of reads that were answered.",
         lambda metrics: metrics.reads.latency,
     ),
-    _Durations("aioraft_fsync_duration_seconds", "Fsyncs of the log.", lambda metrics: metrics.fsync),
-    _Durations(
+    _HistogramFamily("aioraft_fsync_duration_seconds", "Fsyncs of the log.", lambda metrics: metrics.fsync),
+    _HistogramFamily(
         "aioraft_drain_duration_seconds",
         "How long aioraft held the event loop in one go, apply included.",
         lambda metrics: metrics.drain,

@@ -1,4 +1,4 @@
-"""The command line tool `aioraft`, which looks after data directories and clusters.
+"""The command line tool `aioraft`, which manages data directories and clusters.
 
 Each module lists its commands in `COMMANDS`, and is imported when one of them is called. `_MODULES` says which module
 has which command. `_command` also has what all commands share, such as how they connect to a cluster. `_serve` reads
@@ -22,7 +22,7 @@ from typing import Final, NoReturn
 
 import aioraft
 
-from ._command import CommandError, ExitStatus, Parser, Subcommand, near
+from ._command import CommandError, ExitStatus, Parser, Subcommand, did_you_mean
 
 __all__ = ["commands", "main", "run"]
 
@@ -39,17 +39,17 @@ _MODULES: Final = {
 """The modules, and the commands of each, in the order of `aioraft --help`."""
 
 
-def commands(typed: Sequence[str] = ()) -> list[Subcommand]:
-    """Import the module of the command that `typed` begins with, and return its commands.
+def commands(arguments: Sequence[str] = ()) -> list[Subcommand]:
+    """Import the module of the command that `arguments` begins with, and return its commands.
 
-    Return all commands if `typed` begins with none of them. Scripts and probes call `aioraft` often, and importing
-    all modules takes several times as long as running most commands.
+    If `arguments` begins with no known command, return all commands. Scripts and probes call `aioraft` often, and
+    importing all modules takes several times as long as running most commands.
     """
-    named = [module for module, names in _MODULES.items() if typed and typed[0] in names]
-    found: list[Subcommand] = []
-    for module in named or _MODULES:
-        found += importlib.import_module(f".{module}", __name__).COMMANDS
-    return found
+    matching = [module for module, names in _MODULES.items() if arguments and arguments[0] in names]
+    result: list[Subcommand] = []
+    for module in matching or _MODULES:
+        result += importlib.import_module(f".{module}", __name__).COMMANDS
+    return result
 
 
 def run() -> NoReturn:
@@ -57,7 +57,7 @@ def run() -> NoReturn:
     # Ctrl-C, and a pipe whose reader has ended, stop the process without a traceback, like any other command.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    _open_streams()
+    _open_closed_streams()
     # Warnings are about command-line arguments here, so the default format, with a line of Python code, would not help.
     warnings.showwarning = _show_warning
     for stream in (sys.stdout, sys.stderr):
@@ -84,9 +84,10 @@ def _show_warning(message: Warning | str, *_: object, **__: object) -> None:
     sys.stderr.write(f"aioraft: {message}\n")
 
 
-def _open_streams() -> None:
-    """Open /dev/null for standard streams that the caller has closed. Otherwise the next opened file would get their
-    output.
+def _open_closed_streams() -> None:
+    """Open /dev/null for each standard stream that the caller has closed.
+
+    Otherwise the next file that is opened would get the stream's descriptor, and with it the stream's output.
     """
     while (opened := os.open(os.devnull, os.O_RDWR)) <= 2:
         pass
@@ -101,7 +102,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     Raises SystemExit for `--help`, `--version` and wrong arguments.
     """
-    parsed = _parse(sys.argv[1:] if arguments is None else list(arguments))
+    parsed = _parse_arguments(sys.argv[1:] if arguments is None else list(arguments))
     command: Subcommand = parsed.command
     try:
         return command.run(parsed)
@@ -110,33 +111,35 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return error.status
 
 
-def _parse(typed: list[str]) -> argparse.Namespace:
-    parser, names = _parser(typed), [name for names in _MODULES.values() for name in names]
-    if typed and not typed[0].startswith("-") and typed[0] not in names:
-        parser.typed = typed[:1]  # otherwise `error` would report an unknown option instead of the command
-        parser.error(f"there is no command {typed[0]!r}{near(typed[0], names) or ': see aioraft --help'}")
-    parsed, unknown = parser.parse_known_args(typed)
+def _parse_arguments(arguments: list[str]) -> argparse.Namespace:
+    parser, names = _parser(arguments), [name for names in _MODULES.values() for name in names]
+    if arguments and not arguments[0].startswith("-") and arguments[0] not in names:
+        parser.typed = arguments[:1]  # otherwise `error` would report an unknown option instead of the command
+        parser.error(
+            f"there is no command {arguments[0]!r}{did_you_mean(arguments[0], names) or ': see aioraft --help'}"
+        )
+    parsed, unknown = parser.parse_known_args(arguments)
     if unknown:
-        own: Parser = parsed.parser
-        own.error(f"unrecognized arguments: {' '.join(unknown)}")
+        subparser: Parser = parsed.parser
+        subparser.error(f"unrecognized arguments: {' '.join(unknown)}")
     return parsed
 
 
-def _parser(typed: Sequence[str] = ()) -> Parser:
+def _parser(arguments: Sequence[str] = ()) -> Parser:
     statuses = "\n".join(f"  {status.value}  {status.meaning}" for status in ExitStatus)
     parser = Parser(
         prog="aioraft",
         description="Looks after the nodes of an aioraft cluster, and what they keep on disk.",
         epilog=f"exit status:\n{statuses}",
     )
-    parser.typed = typed
+    parser.typed = arguments
     parser.add_argument("--version", action="version", version=f"aioraft {aioraft.__version__}")
     subparsers = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    for command in [] if typed[:1] == ["--version"] else commands(typed):
-        own = subparsers.add_parser(
+    for command in [] if arguments[:1] == ["--version"] else commands(arguments):
+        subparser = subparsers.add_parser(
             command.name, help=command.summary, description=command.description, epilog=parser.epilog
         )
-        own.typed = typed[1:]
-        command.add_arguments(own)
-        own.set_defaults(command=command, parser=own)
+        subparser.typed = arguments[1:]
+        command.add_arguments(subparser)
+        subparser.set_defaults(command=command, parser=subparser)
     return parser

@@ -46,7 +46,7 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
     report = measure(arguments)
-    sys.stdout.write(json.dumps(report, indent=2) + "\n" if arguments.json else sections(_parts(report)))
+    sys.stdout.write(json.dumps(report, indent=2) + "\n" if arguments.json else sections(_report_sections(report)))
     return ExitStatus.OK
 
 
@@ -67,7 +67,7 @@ No other node and no data directory is touched. Progress is on standard error.
 COMMANDS = (_BENCH,)
 
 
-def _parts(report: BenchReport) -> Iterator[tuple[str, list[str]]]:
+def _report_sections(report: BenchReport) -> Iterator[tuple[str, list[str]]]:
     shape = f"{report['in_flight']} in flight, {report['value_bytes']} bytes each, for {report['seconds']:g} s"
     yield "load", [f"{report['nodes']} node{'s' if report['nodes'] != 1 else ''}, {shape}"]
     yield (
@@ -76,23 +76,23 @@ def _parts(report: BenchReport) -> Iterator[tuple[str, list[str]]]:
     )
     yield "rate", [f"{report['proposals_per_s']:,.0f} proposals a second"]
     yield "latency", [f"{name:<6}{value:10.2f} ms" for name, value in report["latency_ms"].items()]
-    yield "", list(_bars(report["histogram"]))
+    yield "", list(_histogram_lines(report["histogram"]))
 
 
-def _bars(histogram: list[tuple[float, int]]) -> Iterator[str]:
-    most = max(count for _, count in histogram)
-    rows = [(f"up to {bound:.2f} ms", count, "#" * round(count / most * _BAR_WIDTH)) for bound, count in histogram]
+def _histogram_lines(histogram: list[tuple[float, int]]) -> Iterator[str]:
+    max_count = max(count for _, count in histogram)
+    rows = [(f"up to {bound:.2f} ms", count, "#" * round(count / max_count * _BAR_WIDTH)) for bound, count in histogram]
     yield from columns(rows)
 
 
 # The cluster
 
-_Said: TypeAlias = asyncio.Queue[tuple[int, dict[str, Any] | str]]
+_MessageQueue: TypeAlias = asyncio.Queue[tuple[int, dict[str, Any] | str]]
 """A queue of (node id, message). A message that is a string is the last error output of a node that has ended."""
 
-_START_S = 60.0
+_START_TIMEOUT_S = 60.0
 _GRACE_S = 60.0
-_DISK_S = 1.0
+_DISK_TEST_S = 1.0
 _LAST_OUTPUT_CHARACTERS = 500
 
 
@@ -103,11 +103,11 @@ def measure(arguments: argparse.Namespace) -> BenchReport:
 
     load_config(arguments.config)  # here, so that a mistake is reported once and not by every node
     # Ctrl-C raises KeyboardInterrupt, so that the folder and the processes are removed before this process ends.
-    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         with tempfile.TemporaryDirectory(dir=arguments.dir, prefix=".aioraft-bench-") as folder:
-            disk = _fdatasync_ms(pathlib.Path(folder) / "disk", arguments.value_bytes)
-            found = asyncio.run(_measure(arguments, pathlib.Path(folder)))
+            fdatasync_ms = _fdatasync_ms(pathlib.Path(folder) / "disk", arguments.value_bytes)
+            result = asyncio.run(_measure(arguments, pathlib.Path(folder)))
     except OSError as error:
         reason = f"{arguments.dir} cannot be used: {error.strerror or error}"
         raise CommandError(f"{reason}; give --dir a folder that can be written to", ExitStatus.UNREADABLE) from error
@@ -116,17 +116,17 @@ def measure(arguments: argparse.Namespace) -> BenchReport:
         signal.raise_signal(signal.SIGINT)
         raise
     finally:
-        signal.signal(signal.SIGINT, previous)
+        signal.signal(signal.SIGINT, previous_handler)
     return {
         "nodes": arguments.nodes,
         "in_flight": arguments.in_flight,
         "value_bytes": arguments.value_bytes,
         "seconds": arguments.seconds,
-        "proposals_per_s": found["proposals"] / arguments.seconds,
-        "proposals": found["proposals"],
-        "latency_ms": found["latency_ms"],
-        "histogram": [(bound, count) for bound, count in found["histogram"]],
-        "fdatasync_ms": disk,
+        "proposals_per_s": result["proposals"] / arguments.seconds,
+        "proposals": result["proposals"],
+        "latency_ms": result["latency_ms"],
+        "histogram": [(bound, count) for bound, count in result["histogram"]],
+        "fdatasync_ms": fdatasync_ms,
     }
 
 
@@ -145,7 +145,7 @@ def _fdatasync_ms(path: pathlib.Path, value_bytes: int) -> dict[str, float]:
     value = os.urandom(value_bytes)
     file = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_APPEND)
     try:
-        end = time.perf_counter() + _DISK_S
+        end = time.perf_counter() + _DISK_TEST_S
         while (start := time.perf_counter()) < end:
             os.write(file, value)
             _sync(file)
@@ -156,47 +156,47 @@ def _fdatasync_ms(path: pathlib.Path, value_bytes: int) -> dict[str, float]:
 
 
 async def _measure(arguments: argparse.Namespace, folder: pathlib.Path) -> dict[str, Any]:
-    said: _Said = asyncio.Queue()
+    messages: _MessageQueue = asyncio.Queue()
     async with contextlib.AsyncExitStack() as stack:
         members = stack.enter_context(_reserved_addresses(arguments.nodes))
-        nodes = {number: _NodeProcess(number, members, folder, arguments.config, said) for number in members}
+        nodes = {number: _NodeProcess(number, members, folder, arguments.config, messages) for number in members}
         for node in nodes.values():
             await stack.enter_async_context(node)
-        async with _deadline(_START_S, "the nodes did not agree on a leader"):
-            leader = nodes[await _agreed_leader(len(nodes), said)]
-        leader.order(in_flight=arguments.in_flight, value_bytes=arguments.value_bytes, seconds=arguments.seconds)
+        async with _deadline(_START_TIMEOUT_S, "the nodes did not agree on a leader"):
+            leader = nodes[await _wait_for_leader(len(nodes), messages)]
+        leader.send(in_flight=arguments.in_flight, value_bytes=arguments.value_bytes, seconds=arguments.seconds)
         async with _deadline(arguments.seconds + _GRACE_S, "the load did not end"):
-            found = await _found(said)
-    if not found["proposals"]:
-        raise CommandError("no proposal was answered in this time: give it more --seconds", ExitStatus.LATE)
-    return found
+            result = await _wait_for_result(messages)
+    if not result["proposals"]:
+        raise CommandError("no proposal was answered in this time: give it more --seconds", ExitStatus.TIMED_OUT)
+    return result
 
 
-async def _agreed_leader(nodes: int, said: _Said) -> int:
-    """Wait until this many nodes name the same leader, and return its id."""
-    named: dict[int, int | None] = {}
-    while len(named) < nodes or len(set(named.values())) > 1 or None in named.values():
-        number, message = await said.get()
-        named[number] = _message(number, message)["leader"]
-    return next(leader for leader in named.values() if leader is not None)
+async def _wait_for_leader(node_count: int, messages: _MessageQueue) -> int:
+    """Wait until `node_count` nodes report the same leader, and return its id."""
+    leader_by_node: dict[int, int | None] = {}
+    while len(leader_by_node) < node_count or len(set(leader_by_node.values())) > 1 or None in leader_by_node.values():
+        node_id, message = await messages.get()
+        leader_by_node[node_id] = _check_message(node_id, message)["leader"]
+    return next(leader for leader in leader_by_node.values() if leader is not None)
 
 
-async def _found(said: _Said) -> dict[str, Any]:
+async def _wait_for_result(messages: _MessageQueue) -> dict[str, Any]:
     """Wait for the result of the load. Meanwhile, report its progress on standard error."""
-    before = 0
+    answered_before = 0
     while True:
-        number, line = await said.get()
-        message = _message(number, line)
+        node_id, line = await messages.get()
+        message = _check_message(node_id, line)
         if "answered" in message:
-            sys.stderr.write(f"{message['answered'] - before:,} proposals answered in this second\n")
-            before = message["answered"]
+            sys.stderr.write(f"{message['answered'] - answered_before:,} proposals answered in this second\n")
+            answered_before = message["answered"]
         elif "proposals" in message:
             return message
 
 
-def _message(number: int, message: dict[str, Any] | str) -> dict[str, Any]:
+def _check_message(node_id: int, message: dict[str, Any] | str) -> dict[str, Any]:
     if isinstance(message, str):
-        raise CommandError(f"node {number} ended: {message}", ExitStatus.REFUSED)
+        raise CommandError(f"node {node_id} ended: {message}", ExitStatus.REFUSED)
     return message
 
 
@@ -207,22 +207,22 @@ async def _deadline(seconds: float, what: str) -> AsyncGenerator[None]:
             yield
     except TimeoutError:
         raise CommandError(
-            f"{what} within {seconds:g} s: is this machine busy, or its disk?", ExitStatus.LATE
+            f"{what} within {seconds:g} s: is this machine busy, or its disk?", ExitStatus.TIMED_OUT
         ) from None
 
 
 class _NodeProcess:
-    """The process of a node, and a task that puts the lines of its output into the queue `said`."""
+    """The process of a node, and a task that puts the lines of its output into the queue `messages`."""
 
     def __init__(
-        self, number: int, members: dict[int, str], folder: pathlib.Path, config: str | None, said: _Said
+        self, node_id: int, members: dict[int, str], folder: pathlib.Path, config: str | None, messages: _MessageQueue
     ) -> None:
-        self._number = number
-        self._log = folder / f"{number}.log"
-        self._given = {"id": number, "members": members, "data_dir": str(folder / str(number)), "config": config}
-        self._said = said
+        self._node_id = node_id
+        self._log = folder / f"{node_id}.log"
+        self._settings = {"id": node_id, "members": members, "data_dir": str(folder / str(node_id)), "config": config}
+        self._messages = messages
         self._process: asyncio.subprocess.Process
-        self._listening: asyncio.Task[None]
+        self._reader_task: asyncio.Task[None]
 
     async def __aenter__(self) -> _NodeProcess:
         with self._log.open("wb") as log:
@@ -230,35 +230,35 @@ class _NodeProcess:
                 sys.executable,
                 "-c",
                 "from aioraft._cli._bench import run_node; run_node()",
-                json.dumps(self._given),
+                json.dumps(self._settings),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
                 start_new_session=True,  # Ctrl-C is for the parent, which then ends the nodes
             )
-        self._listening = asyncio.create_task(self._listen())
+        self._reader_task = asyncio.create_task(self._read_output())
         return self
 
     async def __aexit__(self, *_: object) -> None:
         with contextlib.suppress(ProcessLookupError):
             self._process.kill()
         await self._process.wait()
-        await self._listening
+        await self._reader_task
 
-    def order(self, **message: Any) -> None:
+    def send(self, **message: Any) -> None:
         stdin = cast("asyncio.StreamWriter", self._process.stdin)
         stdin.write(json.dumps(message).encode() + b"\n")
 
-    async def _listen(self) -> None:
+    async def _read_output(self) -> None:
         async for line in cast("asyncio.StreamReader", self._process.stdout):
-            self._said.put_nowait((self._number, json.loads(line)))
-        words = self._log.read_text(errors="replace").strip()[-_LAST_OUTPUT_CHARACTERS:]
-        self._said.put_nowait((self._number, words or "it did not say why"))
+            self._messages.put_nowait((self._node_id, json.loads(line)))
+        last_output = self._log.read_text(errors="replace").strip()[-_LAST_OUTPUT_CHARACTERS:]
+        self._messages.put_nowait((self._node_id, last_output or "it did not say why"))
 
 
 @contextlib.contextmanager
 def _reserved_addresses(count: int) -> Generator[dict[int, str]]:
-    """Yield an address for each node, whose port no other process gets meanwhile."""
+    """Yield an address for each node, with a port that stays reserved until the `with` ends."""
     from aioraft.testing._cluster import reserved_port  # most commands do not need it
 
     with contextlib.ExitStack() as stack:
@@ -292,49 +292,49 @@ class BenchReport(TypedDict):
 # One node
 
 _WARM_UP_S = 0.5
-_PROGRESS_S = 1.0
-_VALUES, _VALUES_BYTES = 256, 8 << 20
+_PROGRESS_INTERVAL_S = 1.0
+_VALUES_MAX, _VALUES_BYTES_MAX = 256, 8 << 20
 
 
-class _Nothing(aioraft.StateMachine[None]):
+class _NoOpStateMachine(aioraft.StateMachine[None]):
     def apply(self, entry: aioraft.Entry) -> None:
         del entry
 
 
 def run_node() -> NoReturn:
     try:
-        asyncio.run(_live(json.loads(sys.argv[1])))
+        asyncio.run(_serve_node(json.loads(sys.argv[1])))
     except aioraft.RaftError as error:
         sys.exit(str(error))
     sys.exit(0)
 
 
-async def _live(given: dict[str, Any]) -> None:
+async def _serve_node(settings: dict[str, Any]) -> None:
     lines = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
-    members = {int(number): address for number, address in given["members"].items()}
+    members = {int(number): address for number, address in settings["members"].items()}
     node = aioraft.Node(
-        id=given["id"],
+        id=settings["id"],
         members=members,
-        data_dir=given["data_dir"],
-        state_machine=_Nothing(),
-        config=load_config(given["config"]),
+        data_dir=settings["data_dir"],
+        state_machine=_NoOpStateMachine(),
+        config=load_config(settings["config"]),
     )
     async with node:
-        reporting = asyncio.create_task(_report_leader(node))
+        report_task = asyncio.create_task(_report_leader(node))
         async for line in lines:
-            await _load(node, **json.loads(line))
-        reporting.cancel()
+            await _run_load(node, **json.loads(line))
+        report_task.cancel()
 
 
 async def _report_leader(node: aioraft.Node[None]) -> None:
-    async for newest in node.leadership():
-        _say(leader=newest.leader)
+    async for leadership in node.leadership():
+        _send_to_parent(leader=leadership.leader)
 
 
-async def _load(node: aioraft.Node[None], *, in_flight: int, value_bytes: int, seconds: float) -> None:
-    different = max(1, min(_VALUES, _VALUES_BYTES // value_bytes))
-    values = itertools.cycle([os.urandom(value_bytes) for _ in range(different)])
+async def _run_load(node: aioraft.Node[None], *, in_flight: int, value_bytes: int, seconds: float) -> None:
+    distinct_values = max(1, min(_VALUES_MAX, _VALUES_BYTES_MAX // value_bytes))
+    values = itertools.cycle([os.urandom(value_bytes) for _ in range(distinct_values)])
     latencies = Latencies()
     begin = time.perf_counter() + _WARM_UP_S
     end = begin + seconds
@@ -348,19 +348,19 @@ async def _load(node: aioraft.Node[None], *, in_flight: int, value_bytes: int, s
 
     async def progress() -> None:
         while True:
-            await asyncio.sleep(_PROGRESS_S)
-            _say(answered=len(latencies))
+            await asyncio.sleep(_PROGRESS_INTERVAL_S)
+            _send_to_parent(answered=len(latencies))
 
-    reporting = asyncio.create_task(progress())
+    report_task = asyncio.create_task(progress())
     try:
         await asyncio.gather(*(client() for _ in range(in_flight)))
     finally:
-        reporting.cancel()
+        report_task.cancel()
     percentiles = latencies.percentiles_ms(50, 90, 99, 99.9) if len(latencies) else {}
-    _say(proposals=len(latencies), latency_ms=percentiles, histogram=latencies.histogram_ms())
+    _send_to_parent(proposals=len(latencies), latency_ms=percentiles, histogram=latencies.histogram_ms())
 
 
-def _say(**message: Any) -> None:
+def _send_to_parent(**message: Any) -> None:
     sys.stdout.write(json.dumps(message) + "\n")
     sys.stdout.flush()
 
@@ -391,7 +391,7 @@ def load_config(name: str | None) -> aioraft.Config:
 
 # Latencies
 
-_PER_OCTAVE = 64  # so a bucket is about one per cent wide
+_BUCKETS_PER_OCTAVE = 64  # so a bucket is about one per cent wide
 
 
 class Latencies:
@@ -402,7 +402,7 @@ class Latencies:
         self._max_s = 0.0
 
     def add(self, seconds: float) -> None:
-        bucket = math.floor(math.log2(max(seconds, 1e-9)) * _PER_OCTAVE)
+        bucket = math.floor(math.log2(max(seconds, 1e-9)) * _BUCKETS_PER_OCTAVE)
         self._counts[bucket] = self._counts.get(bucket, 0) + 1
         self._max_s = max(self._max_s, seconds)
 
@@ -411,15 +411,15 @@ class Latencies:
 
     def percentiles_ms(self, *percents: float) -> dict[str, float]:
         """Return percentiles in milliseconds, under names such as `p99`, and `max`."""
-        found = {f"p{percent:g}": self._percentile_s(percent) * 1000 for percent in percents}
-        return found | {"max": self._max_s * 1000}
+        percentiles = {f"p{percent:g}": self._percentile_s(percent) * 1000 for percent in percents}
+        return percentiles | {"max": self._max_s * 1000}
 
     def _percentile_s(self, percent: float) -> float:
-        left = len(self) * percent / 100
-        for bucket, found in sorted(self._counts.items()):
-            left -= found
-            if left <= 0:
-                return min(2 ** ((bucket + 1) / _PER_OCTAVE), self._max_s)
+        remaining = len(self) * percent / 100
+        for bucket, bucket_count in sorted(self._counts.items()):
+            remaining -= bucket_count
+            if remaining <= 0:
+                return min(2 ** ((bucket + 1) / _BUCKETS_PER_OCTAVE), self._max_s)
         return self._max_s
 
     def histogram_ms(self) -> list[tuple[float, int]]:
@@ -428,8 +428,8 @@ class Latencies:
 
     def _octaves(self) -> Iterator[tuple[float, int]]:
         octaves: dict[int, int] = {}
-        for bucket, found in self._counts.items():
-            octave = bucket // _PER_OCTAVE
-            octaves[octave] = octaves.get(octave, 0) + found
+        for bucket, bucket_count in self._counts.items():
+            octave = bucket // _BUCKETS_PER_OCTAVE
+            octaves[octave] = octaves.get(octave, 0) + bucket_count
         for octave in range(min(octaves, default=0), max(octaves, default=-1) + 1):
             yield 2 ** (octave + 1) * 1000.0, octaves.get(octave, 0)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, TypeVar, cast
 from aioraft import _core
 from aioraft._admin import AdminError
 from aioraft._config import TLS, check_cluster, check_id, is_utf8, parse_address
-from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError, holds_pem
+from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError, contains_pem
 
 if TYPE_CHECKING:
     from aioraft._client import Client
@@ -35,25 +35,25 @@ __all__ = [
     "add_cluster_arguments",
     "add_group_argument",
     "add_node_arguments",
-    "ask",
-    "checked",
+    "admin_client_factory",
+    "call_cluster",
+    "check_argument",
     "client_addresses",
     "columns",
-    "connected",
-    "connecting",
+    "connect_client",
     "count",
-    "ids_of",
+    "did_you_mean",
+    "exit_status_of",
+    "format_bytes",
     "member",
-    "near",
-    "need",
     "node_address",
     "node_id",
-    "of_bytes",
     "printable",
+    "require_modules",
+    "resolve_member_ids",
     "seconds",
     "sections",
-    "status_of",
-    "tls_of",
+    "tls_from_arguments",
     "utf8_text",
 ]
 
@@ -69,10 +69,10 @@ class ExitStatus(enum.IntEnum):
     UNREADABLE = 3
     UNREACHABLE = 4
     REFUSED = 5
-    LATE = 6
+    TIMED_OUT = 6
     UNKNOWN = 7
     STOPPED = 8
-    EXPELLED = 9
+    REMOVED = 9
 
     @property
     def meaning(self) -> str:
@@ -88,10 +88,10 @@ _MEANINGS = {
         "no node accepted the request: unreachable, of another cluster, or closed to commands from this machine"
     ),
     ExitStatus.REFUSED: "it was refused, with the reason",
-    ExitStatus.LATE: "it was not done in time",
+    ExitStatus.TIMED_OUT: "it was not done in time",
     ExitStatus.UNKNOWN: "it may have been done, or may still be: check before you repeat it",
     ExitStatus.STOPPED: "the node has stopped after an error, or could not start: correct that, then start it again",
-    ExitStatus.EXPELLED: "the node is no longer a member of its cluster: a restart would end the same way",
+    ExitStatus.REMOVED: "the node is no longer a member of its cluster: a restart would end the same way",
 }
 
 
@@ -137,7 +137,7 @@ def seconds(text: str, most: float = _SECONDS_MAX) -> float:
     return value
 
 
-def need(*modules: str) -> None:
+def require_modules(*modules: str) -> None:
     """Raise CommandError if one of `modules` is not installed. They are optional dependencies, in the extra `cli`."""
     import importlib.util  # most commands do not need it
 
@@ -149,7 +149,7 @@ def need(*modules: str) -> None:
 _WIDTH_MAX: Final = 80
 
 
-class _Help(argparse.RawDescriptionHelpFormatter):
+class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
     """Wraps the text of descriptions, and keeps indented lines separate."""
 
     def __init__(self, prog: str) -> None:
@@ -188,31 +188,31 @@ class Parser(argparse.ArgumentParser):
     """The arguments that are being parsed."""
 
     def __init__(self, **settings: Any) -> None:
-        """Accept only whole names of options: in the next version an abbreviation may mean another option."""
+        """Accept only the full names of options: in the next version an abbreviation may mean another option."""
         # Newer versions of Python pass more settings to subparsers, such as `color` since 3.14.
-        super().__init__(**settings, formatter_class=_Help, allow_abbrev=False)
+        super().__init__(**settings, formatter_class=_HelpFormatter, allow_abbrev=False)
 
     def error(self, message: str) -> NoReturn:
         """Print the error and the usage, and exit with status 2."""
         typed = list(self.typed)
-        own = typed[: typed.index("--")] if "--" in typed else typed
-        if any(holds_pem(word) for word in own):
+        own_arguments = typed[: typed.index("--")] if "--" in typed else typed
+        if any(contains_pem(word) for word in own_arguments):
             message = "the text of a key or certificate is among the arguments: give the path of its file"
         else:
             known = self._option_string_actions
-            options = [word.partition("=")[0] for word in own if word.startswith("--")]
+            options = [word.partition("=")[0] for word in own_arguments if word.startswith("--")]
             unknown = next((option for option in options if option not in known), None)
             if unknown is not None:
-                message = f"there is no option {unknown}{near(unknown, known)}"
+                message = f"there is no option {unknown}{did_you_mean(unknown, known)}"
         super().error(message)
 
 
-def near(word: str, known: Sequence[str] | dict[str, argparse.Action]) -> str:
-    """Return a hint at the known word that is most like `word`, or "" if none is."""
-    import difflib  # only mistakes need it
+def did_you_mean(word: str, known: Sequence[str] | dict[str, argparse.Action]) -> str:
+    """Return a "did you mean" hint with the word of `known` that is closest to `word`, or "" if none is close."""
+    import difflib  # only error messages need it
 
-    found = difflib.get_close_matches(word, known, 1)
-    return f": did you mean {found[0]}?" if found else ""
+    matches = difflib.get_close_matches(word, known, 1)
+    return f": did you mean {matches[0]}?" if matches else ""
 
 
 # Output for people
@@ -250,7 +250,7 @@ def printable(text: str) -> str:
     return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
 
 
-def of_bytes(count: int) -> str:
+def format_bytes(count: int) -> str:
     size, unit = float(count), 0
     while size >= 1024 and unit < len(_UNITS) - 1:
         size, unit = size / 1024, unit + 1
@@ -259,17 +259,17 @@ def of_bytes(count: int) -> str:
 
 T = TypeVar("T")
 
-_HOPS = 3
+_REDIRECTS_MAX = 3
 """How many redirections to another node a command follows."""
 
-_STATUSES = {
+_STATUS_BY_ERROR_KIND = {
     "unreachable": ExitStatus.UNREACHABLE,
     "turned-away": ExitStatus.UNREACHABLE,
     "lost": ExitStatus.UNKNOWN,
     "unknown": ExitStatus.UNKNOWN,
     "refused": ExitStatus.REFUSED,
     "not-leader": ExitStatus.REFUSED,
-    "timed-out": ExitStatus.LATE,
+    "timed-out": ExitStatus.TIMED_OUT,
     "closed": ExitStatus.REFUSED,
     "unsupported": ExitStatus.REFUSED,
     "forming": ExitStatus.REFUSED,
@@ -277,7 +277,7 @@ _STATUSES = {
 
 
 class _Extend(argparse.Action):
-    """Collects the values of a repeated option. They replace the default."""
+    """Collects the values of a repeated option. They replace the default instead of extending it."""
 
     def __call__(
         self,
@@ -286,8 +286,8 @@ class _Extend(argparse.Action):
         values: str | Sequence[Any] | None,
         option_string: str | None = None,
     ) -> None:
-        before: Any = getattr(namespace, self.dest)
-        setattr(namespace, self.dest, [*(before if isinstance(before, list) else ()), *(values or ())])
+        previous: Any = getattr(namespace, self.dest)
+        setattr(namespace, self.dest, [*(previous if isinstance(previous, list) else ()), *(values or ())])
 
 
 def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, addresses: Callable[[str], list[str]]) -> None:
@@ -307,7 +307,7 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
     parser.add_argument(
         "--cluster",
         metavar="NAME",
-        type=_cluster,
+        type=_parse_cluster,
         default=os.environ.get("AIORAFT_CLUSTER") or "default",
         help="the cluster's name (default: AIORAFT_CLUSTER, or 'default')",
     )
@@ -323,7 +323,7 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
 
 def add_node_arguments(parser: argparse.ArgumentParser, *, timeout: float, json: bool = True) -> None:
     """Add the options of commands for operators: those of `add_cluster_arguments`, `--timeout` and `--json`."""
-    add_cluster_arguments(parser, role="admin", addresses=_addresses)
+    add_cluster_arguments(parser, role="admin", addresses=_parse_addresses)
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
@@ -337,42 +337,43 @@ def add_node_arguments(parser: argparse.ArgumentParser, *, timeout: float, json:
         )
 
 
-def ask(arguments: argparse.Namespace, call: Callable[[_core.AdminClient, float], T], *, changes: bool) -> T:
+def call_cluster(arguments: argparse.Namespace, call: Callable[[_core.AdminClient, float], T], *, changes: bool) -> T:
     """Call the first node that can be reached, or the leader that it names. Raises CommandError.
 
-    `changes`: the call changes something. It is then not repeated on another node if it may have been carried out.
+    `changes` is true if the call changes something. Such a call is not repeated on another node if the first node may
+    have carried it out.
     """
     failures: list[str] = []
-    connect = connecting(arguments)
+    connect = admin_client_factory(arguments)
     for address in arguments.nodes:
         try:
-            return _follow(connect, address, arguments.timeout, call)
+            return _call_following_redirects(connect, address, arguments.timeout, call)
         except AdminError as error:
             if error.kind not in ("unreachable", "turned-away") and (changes or error.kind != "lost"):
-                raise CommandError(str(error), status_of_admin(error)) from error
-            # This message is from the node, and does not contain its address.
+                raise CommandError(str(error), exit_status_of_admin(error)) from error
+            # A "turned-away" message comes from the node itself, and lacks the node's address.
             failures.append(f"{address}: {error}" if error.kind == "turned-away" else str(error))
     raise CommandError("; ".join(failures), ExitStatus.UNREACHABLE)
 
 
-def status_of_admin(error: AdminError) -> ExitStatus:
+def exit_status_of_admin(error: AdminError) -> ExitStatus:
     """Return the exit status for an error of an operator's request."""
-    return _STATUSES[error.kind]
+    return _STATUS_BY_ERROR_KIND[error.kind]
 
 
-def status_of(error: Exception) -> ExitStatus:
+def exit_status_of(error: Exception) -> ExitStatus:
     """Return the exit status for an error of a client's call."""
     if isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
         return ExitStatus.UNKNOWN
-    return ExitStatus.LATE if isinstance(error, TimeoutError) else ExitStatus.REFUSED
+    return ExitStatus.TIMED_OUT if isinstance(error, TimeoutError) else ExitStatus.REFUSED
 
 
-def connecting(arguments: argparse.Namespace) -> Callable[[str], _core.AdminClient]:
+def admin_client_factory(arguments: argparse.Namespace) -> Callable[[str], _core.AdminClient]:
     """Return a function that makes a client for the node at an address. Raises CommandError."""
-    return functools.partial(_core.AdminClient, cluster=arguments.cluster, tls=tls_of(arguments))
+    return functools.partial(_core.AdminClient, cluster=arguments.cluster, tls=tls_from_arguments(arguments))
 
 
-def _follow(
+def _call_following_redirects(
     connect: Callable[[str], _core.AdminClient],
     address: str,
     timeout: float,
@@ -380,14 +381,14 @@ def _follow(
 ) -> T:
     """Call a node, or the leader that it names."""
     reason: str | None = None
-    hops = 0
+    redirects = 0
     while True:
         try:
             return call(connect(address), timeout)
         except AdminError as error:
-            if error.kind == "not-leader" and error.leader_address and hops < _HOPS:
+            if error.kind == "not-leader" and error.leader_address and redirects < _REDIRECTS_MAX:
                 address, reason = error.leader_address, str(error)
-                hops += 1
+                redirects += 1
             elif reason is not None and error.kind in ("unreachable", "turned-away"):
                 raise CommandError(
                     f"{reason}; asking {address} failed, so ask from its machine: {error}", ExitStatus.UNREACHABLE
@@ -396,7 +397,7 @@ def _follow(
                 raise
 
 
-def tls_of(arguments: argparse.Namespace) -> TLS | None:
+def tls_from_arguments(arguments: argparse.Namespace) -> TLS | None:
     files = {f"--tls-{what}": getattr(arguments, f"tls_{what}") for what in ("cert", "key", "ca")}
     missing = [option for option, file in files.items() if file is None]
     if len(missing) == len(files):
@@ -417,13 +418,13 @@ def tls_of(arguments: argparse.Namespace) -> TLS | None:
 
 def node_address(text: str) -> str:
     """Check an argument "host:port", and return it."""
-    return checked(lambda: parse_address("HOST:PORT", text) and text)
+    return check_argument(lambda: parse_address("HOST:PORT", text) and text)
 
 
 def node_id(text: str) -> int:
     if not text.isascii() or not text.isdigit():
         raise argparse.ArgumentTypeError(f"{text!r} is not a node's id, which is a whole number from 1 on")
-    return checked(lambda: check_id("ID", int(text)))
+    return check_argument(lambda: check_id("ID", int(text)))
 
 
 def member(text: str) -> int | str:
@@ -431,39 +432,41 @@ def member(text: str) -> int | str:
     return node_id(text) if text.lstrip("+-").isdigit() or not text else text
 
 
-def ids_of(arguments: argparse.Namespace, named: Iterable[int | str]) -> list[int]:
+def resolve_member_ids(arguments: argparse.Namespace, ids_or_names: Iterable[int | str]) -> list[int]:
     """Return the ids of members that are given by id or name. Raises CommandError."""
-    wanted = list(dict.fromkeys(named))
+    wanted = list(dict.fromkeys(ids_or_names))
     if all(isinstance(it, int) for it in wanted):
         return cast("list[int]", wanted)
-    found = cast("Members", ask(arguments, lambda client, timeout: client.members(timeout), changes=False))
+    membership = cast(
+        "Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False)
+    )
     by_name: dict[str, list[int]] = {}
-    for known in found["members"]:
-        if "name" in known["metadata"]:
-            by_name.setdefault(known["metadata"]["name"], []).append(known["id"])
+    for entry in membership["members"]:
+        if "name" in entry["metadata"]:
+            by_name.setdefault(entry["metadata"]["name"], []).append(entry["id"])
     ids: list[int] = []
     for it in wanted:
-        of_it = [it] if isinstance(it, int) else by_name.get(it, [])
-        if not of_it:
+        matching_ids = [it] if isinstance(it, int) else by_name.get(it, [])
+        if not matching_ids:
             names = f"their names are {', '.join(by_name)}" if by_name else "none of them has a name"
             raise CommandError(f"{it!r} is not a member's id or name: {names}", ExitStatus.REFUSED)
-        if len(of_it) > 1:
+        if len(matching_ids) > 1:
             raise CommandError(
-                f"nodes {' and '.join(map(str, of_it))} have the name {it!r}: give an id", ExitStatus.REFUSED
+                f"nodes {' and '.join(map(str, matching_ids))} have the name {it!r}: give an id", ExitStatus.REFUSED
             )
-        ids += of_it
+        ids += matching_ids
     return list(dict.fromkeys(ids))
 
 
-def _addresses(text: str) -> list[str]:
+def _parse_addresses(text: str) -> list[str]:
     return [node_address(part.strip()) for part in text.split(",")]
 
 
-def _cluster(text: str) -> str:
-    return checked(lambda: check_cluster(text))
+def _parse_cluster(text: str) -> str:
+    return check_argument(lambda: check_cluster(text))
 
 
-def checked(check: Callable[[], T]) -> T:
+def check_argument(check: Callable[[], T]) -> T:
     """Return the result of `check`. Its `ConfigError` becomes an error about an argument."""
     try:
         return check()
@@ -475,11 +478,13 @@ def client_addresses(text: str) -> list[str]:
     """Parse the addresses of nodes, with commas between them."""
     from aioraft._client import _check_addresses  # only clients need this module and its imports
 
-    return checked(lambda: _check_addresses([part.strip() for part in text.split(",")]))
+    return check_argument(lambda: _check_addresses([part.strip() for part in text.split(",")]))
 
 
 @contextlib.asynccontextmanager
-async def connected(arguments: argparse.Namespace, config: Config, seconds: float = 30.0) -> AsyncGenerator[Client]:
+async def connect_client(
+    arguments: argparse.Namespace, config: Config, seconds: float = 30.0
+) -> AsyncGenerator[Client]:
     """Connect to the cluster as a client. Raises CommandError if no node accepts it within `seconds`."""
     import asyncio  # only clients need it
 
@@ -504,11 +509,11 @@ async def connected(arguments: argparse.Namespace, config: Config, seconds: floa
 def add_group_argument(parser: argparse.ArgumentParser) -> None:
     """Add `--group`, which applies a command to one group. The core's methods take its value as their `group`."""
     parser.add_argument(
-        "--group", metavar="KIND/NAME", type=_group, help="do it for this group, not for the cluster's own log"
+        "--group", metavar="KIND/NAME", type=_parse_group, help="do it for this group, not for the cluster's own log"
     )
 
 
-def _group(text: str) -> tuple[str, str]:
+def _parse_group(text: str) -> tuple[str, str]:
     kind, slash, name = utf8_text(text).partition("/")
     if not kind or not slash or not name:
         raise argparse.ArgumentTypeError(f"{text!r} is not KIND/NAME: `aioraft groups` lists both")
@@ -532,16 +537,16 @@ def _completion_arguments(parser: argparse.ArgumentParser) -> None:
 def _print_completion(arguments: argparse.Namespace) -> ExitStatus:
     from . import commands  # not at the top: the package imports this module
 
-    found: dict[str, tuple[str, list[argparse.Action]]] = {}
+    options_by_command: dict[str, tuple[str, list[argparse.Action]]] = {}
     for command in commands():
         parser = argparse.ArgumentParser()
         command.add_arguments(parser)
-        found[command.name] = (command.summary, [it for it in parser._actions if it.option_strings])
-    sys.stdout.write("".join(f"{line}\n" for line in _SCRIPTS[arguments.shell](found)))
+        options_by_command[command.name] = (command.summary, [it for it in parser._actions if it.option_strings])
+    sys.stdout.write("".join(f"{line}\n" for line in _SCRIPTS[arguments.shell](options_by_command)))
     return ExitStatus.OK
 
 
-def _help(action: argparse.Action) -> str:
+def _short_help(action: argparse.Action) -> str:
     """Return the first part of an option's help."""
     return (action.help or "").partition(" (")[0].partition(";")[0].replace("%%", "%")
 
@@ -578,8 +583,8 @@ def _quoted(text: str) -> str:
 
 
 def _zsh(commands: _Commands) -> Iterator[str]:
-    def described(text: str, what: str) -> str:
-        return _quoted(f"{text}:{what}")
+    def described(text: str, description: str) -> str:
+        return _quoted(f"{text}:{description}")
 
     yield "#compdef aioraft"
     yield "_aioraft() {"
@@ -600,8 +605,8 @@ def _zsh(commands: _Commands) -> Iterator[str]:
     yield '    [[ "$words[CURRENT]" == -* ]] || { _files; return; }'
     yield '    case "$words[2]" in'
     for name, (_, options) in commands.items():
-        each = " ".join(described(text, _help(it)) for it in options for text in it.option_strings)
-        yield f"        {name}) words_of_it=({each}) ;;"
+        descriptions = " ".join(described(text, _short_help(it)) for it in options for text in it.option_strings)
+        yield f"        {name}) words_of_it=({descriptions}) ;;"
     yield "    esac"
     yield "    _describe -o option words_of_it"
     yield "}"
@@ -613,9 +618,9 @@ def _fish(commands: _Commands) -> Iterator[str]:
         yield f"complete -c aioraft -f -n __fish_use_subcommand -a {name} -d {_quoted(summary)}"
         for it in options:
             flags = " ".join(f"-l {text[2:]}" if text[:2] == "--" else f"-s {text[1:]}" for text in it.option_strings)
-            takes = "" if it.nargs == 0 else f" -x -a '{_choices(it)}'" if it.choices else " -r"
-            seen = f"'__fish_seen_subcommand_from {name}'"
-            yield f"complete -c aioraft -n {seen} {flags}{takes} -d {_quoted(_help(it))}"
+            value_flags = "" if it.nargs == 0 else f" -x -a '{_choices(it)}'" if it.choices else " -r"
+            condition = f"'__fish_seen_subcommand_from {name}'"
+            yield f"complete -c aioraft -n {condition} {flags}{value_flags} -d {_quoted(_short_help(it))}"
 
 
 _SCRIPTS: Final = {"bash": _bash, "fish": _fish, "zsh": _zsh}

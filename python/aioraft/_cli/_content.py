@@ -34,22 +34,22 @@ from ._command import (
     add_cluster_arguments,
     add_group_argument,
     add_node_arguments,
-    ask,
+    call_cluster,
     client_addresses,
-    connected,
-    need,
+    connect_client,
+    exit_status_of,
     printable,
+    require_modules,
     seconds,
-    status_of,
-    tls_of,
+    tls_from_arguments,
 )
 
 if TYPE_CHECKING:
     from aioraft.objects import Dict, Replicated, Update
 
-__all__ = ["COMMANDS", "LineError", "Record", "from_json", "hashable", "kinds", "records", "to_json"]
+__all__ = ["COMMANDS", "LineError", "Record", "from_json", "ready_made_classes", "records", "to_hashable", "to_json"]
 
-_PAGE = 1000
+_PAGE_SIZE = 1000
 """How many keys one query returns at most."""
 
 
@@ -71,23 +71,24 @@ def _key_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _with_keys(
-    use: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]], arguments: argparse.Namespace
+    action: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]], arguments: argparse.Namespace
 ) -> ExitStatus:
-    """Connect to the cluster, and call `use` with the dictionary. Raises CommandError."""
-    need("msgspec")
+    """Connect to the cluster, and call `action` with the dictionary. Raises CommandError."""
+    require_modules("msgspec")
     from aioraft.objects import Dict  # most commands do not need it
 
     async def main() -> ExitStatus:
-        tls, seconds = tls_of(arguments), arguments.timeout
-        async with connected(arguments, Config(tls=tls, propose_timeout=seconds, read_timeout=seconds), seconds) as it:
-            return await use(Dict[Any].on(it, arguments.object), arguments)
+        tls, seconds = tls_from_arguments(arguments), arguments.timeout
+        config = Config(tls=tls, propose_timeout=seconds, read_timeout=seconds)
+        async with connect_client(arguments, config, seconds) as client:
+            return await action(Dict[Any].on(client, arguments.object), arguments)
 
     try:
         return asyncio.run(main())
     except ApplyError as error:
         raise CommandError(str(error.__cause__ or error), ExitStatus.REFUSED) from error
     except (RaftError, TypeError) as error:
-        raise CommandError(str(error), status_of(error)) from error
+        raise CommandError(str(error), exit_status_of(error)) from error
 
 
 # get
@@ -110,15 +111,19 @@ async def _get(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
     value = await keys.get(arguments.key, stale=arguments.stale)
     if value is None:
         raise CommandError(f"there is no key {arguments.key!r}", ExitStatus.REFUSED)
-    sys.stdout.write(f"{_written(value, as_json=arguments.json)}\n")
+    sys.stdout.write(f"{_format_value(value, as_json=arguments.json)}\n")
     return ExitStatus.OK
 
 
 async def _list(keys: Dict[Any], arguments: argparse.Namespace) -> None:
-    found: list[str] = []
-    while page := await keys.keys(arguments.prefix, found[-1] if found else None, _PAGE, stale=arguments.stale):
-        found += page
-    text = json.dumps(found, indent=2) + "\n" if arguments.json else "".join(f"{printable(key)}\n" for key in found)
+    all_keys: list[str] = []
+    while page := await keys.keys(
+        arguments.prefix, all_keys[-1] if all_keys else None, _PAGE_SIZE, stale=arguments.stale
+    ):
+        all_keys += page
+    text = (
+        json.dumps(all_keys, indent=2) + "\n" if arguments.json else "".join(f"{printable(key)}\n" for key in all_keys)
+    )
     sys.stdout.write(text)
 
 
@@ -179,24 +184,26 @@ def _watch_arguments(parser: argparse.ArgumentParser) -> None:
 
 async def _watch(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
     async for update in keys.watch(arguments.prefix):
-        sys.stdout.write(_as_object(update) if arguments.json else _as_lines(update))
+        sys.stdout.write(_update_as_json(update) if arguments.json else _update_as_lines(update))
         sys.stdout.flush()
     return ExitStatus.OK
 
 
-def _as_object(update: Update[Any]) -> str:
+def _update_as_json(update: Update[Any]) -> str:
     """Format an update as JSON, with the fields of `aioraft.objects.Update`."""
     items = {key: to_json(value) for key, value in update.items.items()}
     fields = {"index": update.index, "items": items, "gone": sorted(update.gone)}
     return json.dumps({**fields, "is_whole": update.is_whole}) + "\n"
 
 
-def _as_lines(update: Update[Any]) -> str:
-    there = [f"{printable(key)} = {printable(_written(value, as_json=False))}\n" for key, value in update.items.items()]
-    return "".join([*there, *(f"{printable(key)} is gone\n" for key in sorted(update.gone))])
+def _update_as_lines(update: Update[Any]) -> str:
+    present = [
+        f"{printable(key)} = {printable(_format_value(value, as_json=False))}\n" for key, value in update.items.items()
+    ]
+    return "".join([*present, *(f"{printable(key)} is gone\n" for key in sorted(update.gone))])
 
 
-def _written(value: Any, *, as_json: bool) -> str:
+def _format_value(value: Any, *, as_json: bool) -> str:
     """Return a string as it is, unless `as_json` is set, and everything else as JSON."""
     return value if isinstance(value, str) and not as_json else json.dumps(to_json(value))
 
@@ -206,14 +213,14 @@ def _key_command(
     summary: str,
     description: str,
     add_arguments: Callable[[argparse.ArgumentParser], None],
-    use: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]],
+    action: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]],
 ) -> Subcommand:
     return Subcommand(
         name=name,
         summary=summary,
         description=description,
         add_arguments=add_arguments,
-        run=lambda arguments: _with_keys(use, arguments),
+        run=lambda arguments: _with_keys(action, arguments),
     )
 
 
@@ -224,26 +231,26 @@ def _export_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run_export(arguments: argparse.Namespace) -> ExitStatus:
-    need("msgspec")
-    found = _take(arguments)
-    unknown = [name for name in arguments.objects if name not in found.names]
+    require_modules("msgspec")
+    backup = _download_objects(arguments)
+    unknown = [name for name in arguments.objects if name not in backup.names]
     if unknown:
         raise CommandError(
-            f"the nodes have no object {unknown[0]!r}: they have {_listed(found.names)}", ExitStatus.REFUSED
+            f"the nodes have no object {unknown[0]!r}: they have {_format_names(backup.names)}", ExitStatus.REFUSED
         )
-    wanted = arguments.objects or sorted(found.names)
-    left_out = [name for name in wanted if name not in found.targets]
+    wanted = arguments.objects or sorted(backup.names)
+    left_out = [name for name in wanted if name not in backup.targets]
     if left_out and arguments.objects:
-        raise CommandError(_not_exportable(left_out), ExitStatus.REFUSED)
+        raise CommandError(_not_exportable_message(left_out), ExitStatus.REFUSED)
     for name in wanted:
-        for record in found.records(name):
+        for record in backup.records(name):
             sys.stdout.write(f"{json.dumps(record)}\n")
     if left_out:
-        raise CommandError(f"{_not_exportable(left_out)}; all others are written", ExitStatus.REFUSED)
+        raise CommandError(f"{_not_exportable_message(left_out)}; all others are written", ExitStatus.REFUSED)
     return ExitStatus.OK
 
 
-def _take(arguments: argparse.Namespace) -> _FoundObjects:
+def _download_objects(arguments: argparse.Namespace) -> _BackupObjects:
     """Read the objects from a temporary backup, so that all of them are as of the same log entry."""
     import tempfile  # most commands do not need it
 
@@ -255,7 +262,7 @@ def _take(arguments: argparse.Namespace) -> _FoundObjects:
     ):
         file = os.path.join(folder, "backup")
         try:
-            *_, groups = ask(
+            *_, groups = call_cluster(
                 arguments, lambda client, timeout: client.backup(file, False, False, timeout, group), changes=False
             )
             if groups:
@@ -264,7 +271,7 @@ def _take(arguments: argparse.Namespace) -> _FoundObjects:
                     "`aioraft backup` saves all\n"
                 )
             chunks = iter(_core.read_backup(file, group is not None))
-            return _FoundObjects(chunks, "the nodes have" if group is None else f"{'/'.join(group)} has")
+            return _BackupObjects(chunks, "the nodes have" if group is None else f"{'/'.join(group)} has")
         except (OSError, RaftError) as error:
             raise CommandError(str(error), ExitStatus.UNREADABLE) from error
 
@@ -273,54 +280,54 @@ def _take(arguments: argparse.Namespace) -> _FoundObjects:
 def _signals_as_exceptions() -> Generator[None, None, None]:
     """Let Ctrl-C and SIGTERM end the command by an exception, after which temporary files are removed."""
 
-    def end(number: int, _: object) -> None:
+    def exit_on_signal(number: int, _: object) -> None:
         raise SystemExit(128 + number)  # the status that a shell reports for a process that this signal has killed
 
-    handlers = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: end}
+    handlers = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: exit_on_signal}
     if threading.current_thread() is not threading.main_thread():
         handlers = {}
-    before = {number: signal.signal(number, handler) for number, handler in handlers.items()}
+    previous_handlers = {number: signal.signal(number, handler) for number, handler in handlers.items()}
     try:
         yield
     finally:
-        for number, handler in before.items():
+        for number, handler in previous_handlers.items():
             signal.signal(number, handler)
 
 
-def _listed(names: set[str]) -> str:
+def _format_names(names: set[str]) -> str:
     return ", ".join(map(repr, sorted(names))) or "none"
 
 
-def _not_exportable(names: list[str]) -> str:
+def _not_exportable_message(names: list[str]) -> str:
     return (
-        f"{_listed(set(names))} cannot be exported: this command knows only the ready-made classes of its own version; "
-        "`aioraft backup` saves everything"
+        f"{_format_names(set(names))} cannot be exported: this command knows only the ready-made classes of its own "
+        "version; `aioraft backup` saves everything"
     )
 
 
-class _FoundObjects:
+class _BackupObjects:
     """The objects in a backup."""
 
-    def __init__(self, chunks: Iterator[bytes], who_has: str) -> None:
-        """Raises `CommandError` if the backup has no replicated objects; its message begins with `who_has`."""
-        from aioraft.objects._objects import _BEGINNING
+    def __init__(self, chunks: Iterator[bytes], error_prefix: str) -> None:
+        """Raises `CommandError` if the backup has no replicated objects; its message begins with `error_prefix`."""
+        from aioraft.objects._objects import _SNAPSHOT_MAGIC
         from aioraft.objects._values import decoder
 
         decode = decoder(Any)
-        beginning = next(chunks, b"")
-        if not beginning.startswith(_BEGINNING):
-            raise CommandError(f"{who_has} no replicated objects: `aioraft backup` takes all", ExitStatus.REFUSED)
-        head = decode(beginning[len(_BEGINNING) :])
-        self._now: float = head["timestamp_ns"] / 1e9
+        first_chunk = next(chunks, b"")
+        if not first_chunk.startswith(_SNAPSHOT_MAGIC):
+            raise CommandError(f"{error_prefix} no replicated objects: `aioraft backup` takes all", ExitStatus.REFUSED)
+        header = decode(first_chunk[len(_SNAPSHOT_MAGIC) :])
+        self._now: float = header["timestamp_ns"] / 1e9
         self.targets: dict[str, Replicated] = {}
         """The objects of ready-made classes, by their names."""
-        known: dict[str, Any] = {}
-        for versions in head["nodes"].values():
-            known |= versions
-        self.names = set(known)
-        for name, versions in known.items():
-            self._begin(name, versions)
-            self._fill(name, head["new"].get(name, {}))
+        versions_by_name: dict[str, Any] = {}
+        for versions in header["nodes"].values():
+            versions_by_name |= versions
+        self.names = set(versions_by_name)
+        for name, versions in versions_by_name.items():
+            self._create_target(name, versions)
+            self._fill(name, header["new"].get(name, {}))
         for chunk in chunks:
             match decode(chunk):
                 case ["object", name, _, fields]:
@@ -332,11 +339,11 @@ class _FoundObjects:
                 case _:  # the remaining chunks belong to the application's own state machine
                     break
 
-    def _begin(self, name: str, versions: Any) -> None:
-        """Create the object `name` if a ready-made class has exactly the commands that `versions` lists."""
+    def _create_target(self, name: str, versions: Any) -> None:
+        """Add the object `name` to `targets` if a ready-made class has exactly the commands that `versions` lists."""
         from aioraft.objects._caller import Methods
 
-        for kind in kinds().values():
+        for kind in ready_made_classes().values():
             target = kind()
             if Methods({"": target}).versions()[""] == versions:
                 self.targets[name] = target
@@ -357,7 +364,7 @@ class _FoundObjects:
                 setattr(target, field, schema.fields[field](data))
 
     def records(self, name: str) -> Iterator[Record]:
-        """Return the lines of an object. Raises `CommandError` for a value that cannot be written."""
+        """Yield the exported lines of the object `name`. Raises `CommandError` for a value that cannot be written."""
         if name not in self.targets:
             return
         target, kind = self.targets[name], type(self.targets[name]).__name__
@@ -367,34 +374,34 @@ class _FoundObjects:
             except TypeError as error:
                 raise CommandError(f"{name!r} cannot be exported: {error}", ExitStatus.REFUSED) from error
 
-    def _of_dict(self, target: Any) -> Iterator[Record]:
+    def _dict_records(self, target: Any) -> Iterator[Record]:
         for key, value in target._items.items():
-            ends = {"ttl": self._left(target._ends[key])} if key in target._ends else {}
-            yield {"key": key, "value": value, **ends}
+            ttl = {"ttl": self._remaining_s(target._ends[key])} if key in target._ends else {}
+            yield {"key": key, "value": value, **ttl}
 
-    def _of_queue(self, target: Any) -> Iterator[Record]:
+    def _queue_records(self, target: Any) -> Iterator[Record]:
         """Return the items of a queue. Items that a worker has leased are included, since they are not done yet."""
         for number in sorted(target._items):
             priority, item = target._items[number]
-            later = {"delay": self._left(target._ends[number])} if number in target._delayed else {}
-            yield {"value": item, "priority": priority, **later}
+            delay = {"delay": self._remaining_s(target._ends[number])} if number in target._delayed else {}
+            yield {"value": item, "priority": priority, **delay}
         if target._failed:
             sys.stderr.write(
                 f"aioraft export: {len(target._failed)} items of a queue that were set aside after too many attempts "
                 "are left out: see Queue.retry_failed\n"
             )
 
-    def _left(self, ends: float) -> float:
-        return max(ends - self._now, 0.001)
+    def _remaining_s(self, deadline: float) -> float:
+        return max(deadline - self._now, 0.001)
 
-    _items: ClassVar[dict[str, Callable[[_FoundObjects, Any], Iterator[Record]]]] = {
+    _items: ClassVar[dict[str, Callable[[_BackupObjects, Any], Iterator[Record]]]] = {
         "Counter": lambda _, target: iter([{"value": target.total}]),
-        "Dict": _of_dict,
+        "Dict": _dict_records,
         "List": lambda _, target: (
             {"value": target._items[target._first + index]} for index in range(len(target._items))
         ),
         "Map": lambda _, target: ({"key": key, "value": value} for key, value in target._items.values()),
-        "Queue": _of_queue,
+        "Queue": _queue_records,
         "Set": lambda _, target: ({"value": element} for element in target.elements),
     }
     """Functions that return the items of an object, by its class."""
@@ -414,11 +421,11 @@ With --group it writes the state of that group, whose lines have the object name
 )
 
 
-_LINES_TOGETHER: Final = 500
-_CHARACTERS_TOGETHER: Final = 64 * 1024
+_BATCH_LINES_MAX: Final = 500
+_BATCH_CHARACTERS_MAX: Final = 64 * 1024
 """How many lines and characters one command contains at most, unless a single line is longer."""
 
-_TAKES: Final = {
+_KEYS_BY_KIND: Final = {
     "Counter": ("value",),
     "Dict": ("key", "value", "ttl?"),
     "List": ("value",),
@@ -443,33 +450,35 @@ def _import_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 class _Line:
-    """A line of the file. It is checked as far as possible without the cluster."""
+    """A line of the imported file. The constructor makes all checks that do not need the cluster."""
 
     def __init__(self, number: int, record: Record) -> None:
         self.number = number
         self.object, self.kind = record.pop("object", None), record.pop("kind", None)
         if not isinstance(self.object, str):
             raise LineError(number, "it does not say which object it belongs to: see `aioraft export`")
-        if not isinstance(self.kind, str) or self.kind not in _TAKES:
-            raise LineError(number, f"its kind is {self.kind!r}, and must be one of {', '.join(_TAKES)}")
-        takes = _TAKES[self.kind]
-        if not {it for it in takes if it[-1] != "?"} <= record.keys() <= {it.rstrip("?") for it in takes}:
-            raise LineError(number, f"a line of a {self.kind} has object, kind, {', '.join(takes)} (? may be missing)")
+        if not isinstance(self.kind, str) or self.kind not in _KEYS_BY_KIND:
+            raise LineError(number, f"its kind is {self.kind!r}, and must be one of {', '.join(_KEYS_BY_KIND)}")
+        allowed_keys = _KEYS_BY_KIND[self.kind]
+        if not {it for it in allowed_keys if it[-1] != "?"} <= record.keys() <= {it.rstrip("?") for it in allowed_keys}:
+            raise LineError(
+                number, f"a line of a {self.kind} has object, kind, {', '.join(allowed_keys)} (? may be missing)"
+            )
         try:
-            self.given = {key: from_json(value) for key, value in record.items()}
-            self.key = hashable(self.given.get("key"))
-            self.is_alone = self.kind == "Queue" or "ttl" in self.given or not _has_hash(self.key)
+            self.decoded = {key: from_json(value) for key, value in record.items()}
+            self.key = to_hashable(self.decoded.get("key"))
+            self.needs_own_command = self.kind == "Queue" or "ttl" in self.decoded or not _is_hashable(self.key)
             """Whether this line needs a separate command, because it cannot be batched with others."""
             self.characters = len(json.dumps(record))
         except (ValueError, TypeError) as error:
             raise LineError(number, error) from error
         except RecursionError as error:
             raise LineError(number, "its values are nested too deeply") from error
-        if self.kind == "Dict" and not isinstance(self.given["key"], str):
+        if self.kind == "Dict" and not isinstance(self.decoded["key"], str):
             raise LineError(number, "a key of a Dict is a text: other keys are for a Map")
 
 
-def _has_hash(key: object) -> bool:
+def _is_hashable(key: object) -> bool:
     try:
         hash(key)
     except TypeError:
@@ -478,40 +487,40 @@ def _has_hash(key: object) -> bool:
 
 
 _PUTS: Final[dict[str, Callable[[Any, list[dict[str, Any]]], Awaitable[Any]]]] = {
-    "Counter": lambda target, given: target.set(given[-1]["value"]),
-    "Dict": lambda target, given: target.update({it["key"]: it["value"] for it in given}, ttl=given[0].get("ttl")),
-    "List": lambda target, given: target.extend([it["value"] for it in given]),
-    "Map": lambda target, given: (
-        target.update({hashable(it["key"]): it["value"] for it in given}) if len(given) > 1 else target.put(**given[0])
+    "Counter": lambda target, rows: target.set(rows[-1]["value"]),
+    "Dict": lambda target, rows: target.update({it["key"]: it["value"] for it in rows}, ttl=rows[0].get("ttl")),
+    "List": lambda target, rows: target.extend([it["value"] for it in rows]),
+    "Map": lambda target, rows: (
+        target.update({to_hashable(it["key"]): it["value"] for it in rows}) if len(rows) > 1 else target.put(**rows[0])
     ),
-    "Queue": lambda target, given: target.put(
-        **{"item" if key == "value" else key: it for key, it in given[0].items()}
-    ),
-    "Set": lambda target, given: target.update([it["value"] for it in given]),
+    "Queue": lambda target, rows: target.put(**{"item" if key == "value" else key: it for key, it in rows[0].items()}),
+    "Set": lambda target, rows: target.update([it["value"] for it in rows]),
 }
 """Functions that put items into an object with one command, by its class."""
 
 
 def _run_import(arguments: argparse.Namespace) -> ExitStatus:
-    need("msgspec")
+    require_modules("msgspec")
     data = _read(arguments.file)
-    found: dict[str, str] = {}
+    kind_by_object: dict[str, str] = {}
     try:
         lines = [_Line(number, record) for number, record in records(data)]
         for line in lines:
-            if found.setdefault(line.object, line.kind) != line.kind:
-                raise LineError(line.number, f"{line.object!r} is a {line.kind}, and was a {found[line.object]} before")
+            if kind_by_object.setdefault(line.object, line.kind) != line.kind:
+                raise LineError(
+                    line.number, f"{line.object!r} is a {line.kind}, and was a {kind_by_object[line.object]} before"
+                )
     except LineError as error:
         raise CommandError(f"{error}; nothing was imported", ExitStatus.USAGE) from error
-    names = ", ".join(map(repr, found)) or "no object"
+    names = ", ".join(map(repr, kind_by_object)) or "no object"
     if arguments.group is not None and lines:
-        if len(found) > 1:
+        if len(kind_by_object) > 1:
             raise CommandError(
                 f"a group has one object, and the file has {names}; nothing was imported", ExitStatus.USAGE
             )
         names = "/".join(arguments.group)
     if lines:
-        asyncio.run(_put_lines(arguments, lines, found))
+        asyncio.run(_put_lines(arguments, lines, kind_by_object))
     sys.stdout.write(f"{len(lines)} line{'s' if len(lines) != 1 else ''} imported, into {names}\n")
     return ExitStatus.OK
 
@@ -526,52 +535,56 @@ def _read(file: str) -> bytes:
         raise CommandError(f"{file} cannot be read: {error.strerror}", ExitStatus.UNREADABLE) from error
 
 
-async def _put_lines(arguments: argparse.Namespace, lines: list[_Line], found: dict[str, str]) -> None:
+async def _put_lines(arguments: argparse.Namespace, lines: list[_Line], kind_by_object: dict[str, str]) -> None:
     group: tuple[str, str] | None = arguments.group
-    targets: dict[str, Any] = {name: kinds()[kind]() for name, kind in found.items()} if group is None else {}
-    timeout, done, last = arguments.timeout, 0, 0
-    tls = tls_of(arguments)
+    targets: dict[str, Any] = (
+        {name: ready_made_classes()[kind]() for name, kind in kind_by_object.items()} if group is None else {}
+    )
+    timeout, last_imported, last_sent = arguments.timeout, 0, 0
+    tls = tls_from_arguments(arguments)
     try:
         config = Config(tls=tls, propose_timeout=timeout, read_timeout=timeout)
         async with _client.connect(
             arguments.nodes, cluster=arguments.cluster, config=config, objects=targets, timeout=timeout
         ) as client:
             if group is not None:
-                [(name, kind)] = found.items()
-                targets[name] = (await client.groups(group[0], kinds()[kind]).open(group[1])).state
-            for name, kind in found.items():
+                [(name, kind)] = kind_by_object.items()
+                targets[name] = (await client.groups(group[0], ready_made_classes()[kind]).open(group[1])).state
+            for name, kind in kind_by_object.items():
                 # A second import of the same file would add all items once more.
                 if kind in ("List", "Queue") and (size := await targets[name].size()):
                     raise ValueError(
                         f"{name!r} has {size} items already, and these would be appended to them: empty it first"
                     )
-            for together in _together(lines):
-                last = together[-1].number
+            for batch in _batches(lines):
+                last_sent = batch[-1].number
                 with contextlib.suppress(AppliedWithoutResultError):
-                    await _PUTS[together[0].kind](targets[together[0].object], [line.given for line in together])
-                done = last
+                    await _PUTS[batch[0].kind](targets[batch[0].object], [line.decoded for line in batch])
+                last_imported = last_sent
     except (RaftError, TypeError, ValueError, OverflowError) as error:
-        so_far = f"the lines up to {done} are imported" if done else "nothing was imported"
-        if last > done and isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
-            so_far = f"the lines up to {last} may be imported: compare before you repeat it"
-        raise CommandError(f"{error}; {so_far}", status_of(error)) from error
+        progress = f"the lines up to {last_imported} are imported" if last_imported else "nothing was imported"
+        if last_sent > last_imported and isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
+            progress = f"the lines up to {last_sent} may be imported: compare before you repeat it"
+        raise CommandError(f"{error}; {progress}", exit_status_of(error)) from error
 
 
-def _together(lines: list[_Line]) -> Iterator[list[_Line]]:
+def _batches(lines: list[_Line]) -> Iterator[list[_Line]]:
     """Divide the lines into batches, one for each command."""
     batch: list[_Line] = []
     keys: set[Any] = set()
     characters = 0
     for line in lines:
-        is_full = len(batch) >= _LINES_TOGETHER or characters + line.characters > _CHARACTERS_TOGETHER
-        is_other = line.is_alone or (batch and (batch[-1].is_alone or line.object != batch[-1].object))
+        is_full = len(batch) >= _BATCH_LINES_MAX or characters + line.characters > _BATCH_CHARACTERS_MAX
+        needs_new_batch = line.needs_own_command or (
+            batch and (batch[-1].needs_own_command or line.object != batch[-1].object)
+        )
         # A batch becomes a dict, in which 1, 1.0 and True would be one key. In a Map they are three.
-        if batch and (is_full or is_other or (line.kind == "Map" and line.key in keys)):
+        if batch and (is_full or needs_new_batch or (line.kind == "Map" and line.key in keys)):
             yield batch
             batch, characters = [], 0
             keys.clear()
         batch.append(line)
-        if not line.is_alone:
+        if not line.needs_own_command:
             keys.add(line.key)
         characters += line.characters
     if batch:
@@ -595,12 +608,12 @@ With --group it puts them into the state of that group, which is created if ther
 Record: TypeAlias = dict[str, Any]
 """The JSON object in a line."""
 
-_MARK: Final = "$"
+_TAG_PREFIX: Final = "$"
 
-_FORMS: Final = ("$bytes", "$dict", "$float", "$time")
+_TAGS: Final = ("$bytes", "$dict", "$float", "$time")
 
 
-def kinds() -> dict[str, Any]:
+def ready_made_classes() -> dict[str, Any]:
     """Return the ready-made classes of replicated objects by their names."""
     from aioraft import objects  # most commands do not need it
 
@@ -629,10 +642,10 @@ def to_json(value: Any) -> Any:
         case list() | tuple():
             return [to_json(item) for item in cast("list[Any]", value)]
         case dict():
-            found = cast("dict[object, Any]", value)
-            if all(isinstance(key, str) and not key.startswith(_MARK) for key in found):
-                return {key: to_json(item) for key, item in found.items()}
-            return {"$dict": [[to_json(key), to_json(item)] for key, item in found.items()]}
+            mapping = cast("dict[object, Any]", value)
+            if all(isinstance(key, str) and not key.startswith(_TAG_PREFIX) for key in mapping):
+                return {key: to_json(item) for key, item in mapping.items()}
+            return {"$dict": [[to_json(key), to_json(item)] for key, item in mapping.items()]}
         case _:
             raise TypeError(f"a {type(value).__name__} has no form in JSON")
 
@@ -640,27 +653,27 @@ def to_json(value: Any) -> Any:
 def from_json(value: Any, *, typed: bool = False) -> Any:
     """Reverse `to_json`, but return lists for tuples. Raises ValueError for JSON that `to_json` never returns.
 
-    `typed`: a user has typed the value. Then an object such as `{"$ref": "a"}`, whose key is not in `_FORMS`, is an
+    `typed`: a user has typed the value. Then an object such as `{"$ref": "a"}`, whose key is not in `_TAGS`, is an
     ordinary dict.
     """
     if isinstance(value, list):
         return [from_json(item, typed=typed) for item in cast("list[object]", value)]
     if not isinstance(value, dict):
         return value
-    found = cast("dict[str, Any]", value)
-    marked = [key for key in found if key.startswith(_MARK)]
-    if not marked or (typed and (len(found) > 1 or marked[0] not in _FORMS)):
-        return {key: from_json(item, typed=typed) for key, item in found.items()}
-    if len(found) > 1:
-        raise ValueError(f"{marked[0]} stands beside other keys: write such a dict as a $dict")
+    mapping = cast("dict[str, Any]", value)
+    tags = [key for key in mapping if key.startswith(_TAG_PREFIX)]
+    if not tags or (typed and (len(mapping) > 1 or tags[0] not in _TAGS)):
+        return {key: from_json(item, typed=typed) for key, item in mapping.items()}
+    if len(mapping) > 1:
+        raise ValueError(f"{tags[0]} stands beside other keys: write such a dict as a $dict")
     try:
-        return _marked(marked[0], found[marked[0]], typed=typed)
+        return _decode_tagged(tags[0], mapping[tags[0]], typed=typed)
     except (TypeError, AttributeError) as error:
-        raise ValueError(f"{marked[0]} has a value of another type than it takes") from error
+        raise ValueError(f"{tags[0]} has a value of another type than it takes") from error
 
 
-def _marked(mark: str, value: Any, *, typed: bool) -> Any:
-    match mark:
+def _decode_tagged(tag: str, value: Any, *, typed: bool) -> Any:
+    match tag:
         case "$bytes":
             return base64.b64decode(value, validate=True)
         case "$time":
@@ -668,13 +681,13 @@ def _marked(mark: str, value: Any, *, typed: bool) -> Any:
         case "$float" if value in ("nan", "inf", "-inf"):
             return float(value)
         case "$dict":
-            return {hashable(from_json(key, typed=typed)): from_json(item, typed=typed) for key, item in value}
+            return {to_hashable(from_json(key, typed=typed)): from_json(item, typed=typed) for key, item in value}
         case _:
-            raise ValueError(f"{mark} is not a form of a value: a dict with such a key is written as a $dict")
+            raise ValueError(f"{tag} is not a form of a value: a dict with such a key is written as a $dict")
 
 
-def hashable(key: Any) -> Any:
-    return tuple(hashable(part) for part in cast("list[object]", key)) if isinstance(key, list) else key
+def to_hashable(key: Any) -> Any:
+    return tuple(to_hashable(part) for part in cast("list[object]", key)) if isinstance(key, list) else key
 
 
 def records(data: bytes) -> Iterator[tuple[int, Record]]:
@@ -685,32 +698,32 @@ def records(data: bytes) -> Iterator[tuple[int, Record]]:
     try:
         text = data.decode(json.detect_encoding(data))
     except UnicodeDecodeError as error:
-        place = data.count(b"\n", 0, error.start) + 1
-        raise LineError(place, "it is not in UTF-8: save the file as UTF-8") from error
+        line_number = data.count(b"\n", 0, error.start) + 1
+        raise LineError(line_number, "it is not in UTF-8: save the file as UTF-8") from error
     for number, line in enumerate(text.split("\n"), start=1):
         if line.strip():
-            yield number, _record(number, line)
+            yield number, _parse_record(number, line)
 
 
-def _record(number: int, line: str) -> Record:
+def _parse_record(number: int, line: str) -> Record:
     try:
-        found = json.loads(line, parse_constant=_refuse, object_pairs_hook=_once)
+        parsed = json.loads(line, parse_constant=_refuse_constant, object_pairs_hook=_refuse_duplicate_keys)
     except (ValueError, RecursionError) as error:
         raise LineError(number, f"it is not JSON: {error}") from error
-    if not isinstance(found, dict):
+    if not isinstance(parsed, dict):
         raise LineError(number, 'it must be an object, such as {"object": "hits", "kind": "Counter", "value": 5}')
-    return cast("Record", found)
+    return cast("Record", parsed)
 
 
-def _refuse(constant: str) -> Any:
+def _refuse_constant(constant: str) -> Any:
     raise ValueError(f'{constant} is not a JSON value: write {{"$float": "{float(constant)!r}"}}')
 
 
-def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) < len(pairs):
+def _refuse_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    mapping = dict(pairs)
+    if len(mapping) < len(pairs):
         raise ValueError("a key stands twice in an object")
-    return found
+    return mapping
 
 
 COMMANDS = (

@@ -24,12 +24,12 @@ from ._command import (
     Subcommand,
     add_group_argument,
     add_node_arguments,
-    ask,
-    checked,
+    call_cluster,
+    check_argument,
     columns,
-    near,
+    did_you_mean,
+    format_bytes,
     node_id,
-    of_bytes,
     printable,
     sections,
 )
@@ -51,8 +51,8 @@ def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
     except RaftError as error:
         raise CommandError(str(error), ExitStatus.UNREADABLE) from error
     if arguments.group is not None and report["group"] is None:
-        raise CommandError(_unknown("/".join(arguments.group), report), ExitStatus.REFUSED)
-    text = json.dumps(report, indent=2) + "\n" if arguments.json else sections(_parts(report))
+        raise CommandError(_unknown_group_message("/".join(arguments.group), report), ExitStatus.REFUSED)
+    text = json.dumps(report, indent=2) + "\n" if arguments.json else sections(_report_sections(report))
     sys.stdout.write(text)
     return ExitStatus.PROBLEM_FOUND if report["damage"] else ExitStatus.OK
 
@@ -78,27 +78,29 @@ are many groups, they are only counted, by kind: --json lists all.
 )
 
 
-def _unknown(wanted: str, report: Report) -> str:
-    groups, place = report["groups"], report["data_dir"]
+def _unknown_group_message(wanted: str, report: Report) -> str:
+    groups, data_dir = report["groups"], report["data_dir"]
     if not groups:
-        return f"{place} has no group {wanted!r}, and no other one"
-    hint = near(wanted, [_name(it) for it in groups]) or f": `aioraft inspect --json {place}` lists all"
+        return f"{data_dir} has no group {wanted!r}, and no other one"
+    hint = (
+        did_you_mean(wanted, [_group_name(it) for it in groups]) or f": `aioraft inspect --json {data_dir}` lists all"
+    )
     unnamed = sum(it["name"] is None for it in groups)
     damaged = f" (damage hides the names of {unnamed})" if unnamed else ""
-    return f"{place} has no group {wanted!r}{damaged}{hint}"
+    return f"{data_dir} has no group {wanted!r}{damaged}{hint}"
 
 
-def _name(group: StoredGroup) -> str:
+def _group_name(group: StoredGroup) -> str:
     return f"number {group['id']}" if group["name"] is None else f"{group['kind']}/{group['name']}"
 
 
-def _note(group: StoredGroup) -> str:
+def _group_note(group: StoredGroup) -> str:
     if group["last_index"] is None:
         return "no copy here"
     return "a former copy: the group has moved to other nodes" if group["former"] else ""
 
 
-def _entries(group: StoredGroup) -> int:
+def _entry_count(group: StoredGroup) -> int:
     return 0 if group["last_index"] is None else group["last_index"] - (group["first_index"] or 0) + 1
 
 
@@ -106,27 +108,32 @@ _LISTED_MAX: Final = 20
 """If there are more groups than this, the report counts them by kind, and does not list them."""
 
 
-def _groups(groups: list[StoredGroup]) -> Iterator[tuple[object, ...]]:
+def _group_rows(groups: list[StoredGroup]) -> Iterator[tuple[object, ...]]:
     if len(groups) <= _LISTED_MAX:
         yield ("group", "entries", "committed", "snapshot", "")
         for it in groups:
             figures = (it["commit"], it["snapshot_index"])
-            yield (_name(it), _entries(it), *("-" if figure is None else figure for figure in figures), _note(it))
+            yield (
+                _group_name(it),
+                _entry_count(it),
+                *("-" if figure is None else figure for figure in figures),
+                _group_note(it),
+            )
         return
     yield ("kind", "groups", "copies here", "entries")
     kinds: dict[str, list[StoredGroup]] = {}
     for it in groups:
         kinds.setdefault("not known" if it["kind"] is None else it["kind"], []).append(it)
-    for kind, found in sorted(kinds.items()):
-        yield (kind, len(found), sum(not _note(it) for it in found), sum(map(_entries, found)))
+    for kind, of_kind in sorted(kinds.items()):
+        yield (kind, len(of_kind), sum(not _group_note(it) for it in of_kind), sum(map(_entry_count, of_kind)))
 
 
-def _parts(report: Report) -> Iterator[tuple[str, list[str]]]:
+def _report_sections(report: Report) -> Iterator[tuple[str, list[str]]]:
     format_ = "nothing was written there yet" if report["format"] is None else f"format {report['format']}"
     if report["format"] is None and report["damage"]:
         format_ = "of no format that can be read"
-    use = "; a running node has it open" if report["locked"] else ""
-    yield "directory", [f"{report['data_dir']}: {format_}{use}"]
+    in_use = "; a running node has it open" if report["locked"] else ""
+    yield "directory", [f"{report['data_dir']}: {format_}{in_use}"]
     yield "damage", report["damage"] or ["none was found"]
     if (node := report["node"]) is not None:
         yield "node", [f"{node['id']} of cluster {node['cluster']!r}, {node['stage']}, start {node['boot']}"]
@@ -147,30 +154,30 @@ def _parts(report: Report) -> Iterator[tuple[str, list[str]]]:
                 ),
             )
     if report["groups"] and report["group"] is None:
-        yield "groups", columns(_groups(report["groups"]))
+        yield "groups", columns(_group_rows(report["groups"]))
     if (group := report["group"]) is not None:
-        note = _note(group)
-        yield "group", [f"{_name(group)}, created by entry {group['id']}{note and f'; {note}'}"]
-    if (hard := report["hard_state"]) is not None:
-        vote = "no vote" if hard["vote"] is None else f"voted for {hard['vote']}"
-        yield "hard state", [f"term {hard['term']}, {vote}, committed {hard['commit']}"]
-    yield "log", list(_log(report))
-    yield "members", list(_members(report))
+        note = _group_note(group)
+        yield "group", [f"{_group_name(group)}, created by entry {group['id']}{note and f'; {note}'}"]
+    if (hard_state := report["hard_state"]) is not None:
+        vote = "no vote" if hard_state["vote"] is None else f"voted for {hard_state['vote']}"
+        yield "hard state", [f"term {hard_state['term']}, {vote}, committed {hard_state['commit']}"]
+    yield "log", list(_log_lines(report))
+    yield "members", list(_member_lines(report))
     if report["timestamp_ns"] is not None:
         yield "time", [f"{report['timestamp_ns'] / 1e9:.3f} s of replicated time"]
     if report["sessions"]:
         rows = ((it["origin"], it["boot"], it["floor"], it["applied_ahead"]) for it in report["sessions"])
         yield "sessions", columns([("node", "start", "floor", "applied ahead"), *rows])
-    yield "snapshots", list(_snapshots(report))
+    yield "snapshots", list(_snapshot_lines(report))
     if (guard := report["guard"]) is not None:
-        found = "none can be read" if guard["found_batch"] is None else f"{guard['found_batch']} can be read"
+        readable = "none can be read" if guard["found_batch"] is None else f"{guard['found_batch']} can be read"
         yield (
             "guard",
-            [f"batch {guard['durable_batch']} was durable, and {found}; written every {guard['period_ms']} ms"],
+            [f"batch {guard['durable_batch']} was durable, and {readable}; written every {guard['period_ms']} ms"],
         )
 
 
-def _log(report: Report) -> Iterator[str]:
+def _log_lines(report: Report) -> Iterator[str]:
     log = report["log"]
     if log is None:
         return
@@ -179,24 +186,24 @@ def _log(report: Report) -> Iterator[str]:
     else:
         kinds = ", ".join(f"{count} {kind.replace('_', '-')}" for kind, count in log["entries"].items() if count)
         yield f"entries {log['first_index']} to {log['last_index']} (term {log['last_term']}): {kinds or 'unreadable'}"
-    yield f"{of_bytes(log['bytes'])} in {log['files']} file{'s' if log['files'] != 1 else ''}"
+    yield f"{format_bytes(log['bytes'])} in {log['files']} file{'s' if log['files'] != 1 else ''}"
 
 
-def _members(report: Report) -> Iterator[str]:
+def _member_lines(report: Report) -> Iterator[str]:
     membership = report["membership"]
     if membership["committed"] is not None:
-        yield f"{_said(membership['committed'])}, at entry {membership['committed']['index']}"
+        yield f"{_format_members(membership['committed'])}, at entry {membership['committed']['index']}"
     if membership["snapshot"] is not None:
-        yield f"{_said(membership['snapshot'])}, in the snapshot at entry {membership['snapshot']['index']}"
+        yield f"{_format_members(membership['snapshot'])}, in the snapshot at entry {membership['snapshot']['index']}"
 
     if membership["members"]:
         # A group does not need the identities of the members with which it began.
-        unmet = "not met yet" if report["group"] is None else ""
+        no_identity = "not met yet" if report["group"] is None else ""
         rows = (
             (
                 it["id"],
                 it["address"] or "",
-                it["identity"] or unmet,
+                it["identity"] or no_identity,
                 " ".join(f"{k}={v}" for k, v in it["metadata"].items()),
             )
             for it in membership["members"]
@@ -207,7 +214,7 @@ def _members(report: Report) -> Iterator[str]:
         yield f"removed {ids}"
 
 
-def _said(members: StoredMembers) -> str:
+def _format_members(members: StoredMembers) -> str:
     parts = (
         ("voters", members["voters"]),
         ("learners", members["learners"]),
@@ -217,7 +224,7 @@ def _said(members: StoredMembers) -> str:
     return "; ".join(f"{name} {', '.join(map(str, ids))}" for name, ids in parts if ids)
 
 
-def _snapshots(report: Report) -> Iterator[str]:
+def _snapshot_lines(report: Report) -> Iterator[str]:
     if not report["snapshots"]:
         return
     rows: list[tuple[object, ...]] = [("index", "term", "size", "state", "file")]
@@ -226,10 +233,10 @@ def _snapshots(report: Report) -> Iterator[str]:
         if it["group"] is not None and report["group"] is None:
             continue
         state = it["problem"] or ("in use" if it["named"] else "left over" if it["state"] == "whole" else it["state"])
-        rows.append((it["index"], it["term"], of_bytes(it["bytes"]), state, it["file"]))
+        rows.append((it["index"], it["term"], format_bytes(it["bytes"]), state, it["file"]))
     yield from columns(rows) if rows[1:] else ()
     if of_groups:
-        yield f"{of_bytes(sum(of_groups))} in {len(of_groups)} file{'s' if len(of_groups) != 1 else ''} of groups"
+        yield f"{format_bytes(sum(of_groups))} in {len(of_groups)} file{'s' if len(of_groups) != 1 else ''} of groups"
 
 
 class Founder(TypedDict):
@@ -344,7 +351,7 @@ class StoredMembers(TypedDict):
 
 
 class StoredMember(TypedDict):
-    """What is known of a member besides its vote."""
+    """The identity, address and metadata of a member."""
 
     id: int
     identity: str | None
@@ -397,7 +404,7 @@ class Snapshot(TypedDict):
     named: bool
     """Whether the log refers to it: then this snapshot is in use. The next start removes most other files."""
     problem: str | None
-    """What is wrong with it; None if it is whole and every checksum is right."""
+    """What is wrong with it; None if it is complete and every checksum is right."""
 
 
 class Guard(TypedDict):
@@ -406,7 +413,7 @@ class Guard(TypedDict):
     period_ms: int
     """The interval between updates of the guard while the log grows, if the disk is fast."""
     durable_batch: int
-    """The last batch of writes that is known to be durable. Damage after it is taken for an unfinished write."""
+    """The last batch of writes that is known to be durable. Damage after it is treated as an unfinished write."""
     found_batch: int | None
     """The last batch that can be read; None if none can."""
 
@@ -477,7 +484,7 @@ class Recovery(TypedDict):
     lost: list[int]
     """The other members' ids."""
     commit: int
-    """The highest index that the node had noted as committed."""
+    """The highest index that the node had recorded as committed."""
     last_index: int
     """The index of the last entry in its log."""
     last_term: int
@@ -500,14 +507,14 @@ def _recover_arguments(parser: argparse.ArgumentParser) -> None:
 def _run_recover(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.json and not arguments.yes:
         raise CommandError("--json asks no questions: add --yes to have it done", ExitStatus.USAGE)
-    foreseen = _recover(arguments.data_dir, foresee=True)
+    preview = _recover(arguments.data_dir, foresee=True)
     if not arguments.yes:
-        sys.stdout.write(_warning(foreseen))
+        sys.stdout.write(_recovery_warning(preview))
         sys.stdout.flush()
-        if not _is_confirmed(foreseen["cluster"]):
+        if not _is_confirmed(preview["cluster"]):
             raise CommandError("it was not confirmed, and nothing was changed", ExitStatus.REFUSED)
-    done = _recover(arguments.data_dir, foresee=False, copies=arguments.copy)
-    sys.stdout.write(json.dumps(done, indent=2) + "\n" if arguments.json else _report_recovered(done))
+    recovery = _recover(arguments.data_dir, foresee=False, copies=arguments.copy)
+    sys.stdout.write(json.dumps(recovery, indent=2) + "\n" if arguments.json else _report_recovered(recovery))
     return ExitStatus.OK
 
 
@@ -516,32 +523,33 @@ def _recover(data_dir: str, *, foresee: bool, copies: str | None = None) -> Reco
         return cast("Recovery", _core.recover(data_dir, foresee=foresee, copies=copies))
     except RaftError as error:
         raise CommandError(
-            _reason(data_dir, error), ExitStatus.UNREADABLE if foresee else ExitStatus.REFUSED
+            _failure_reason(data_dir, error), ExitStatus.UNREADABLE if foresee else ExitStatus.REFUSED
         ) from error
 
 
-def _reason(data_dir: str, error: RaftError) -> str:
-    """Return why the directory was not recovered. If it cannot even be read, that is the reason."""
+def _failure_reason(data_dir: str, error: RaftError) -> str:
+    """Return why the directory was not recovered. If `inspect` cannot read it either, return that error instead."""
     try:
         report = cast("Report", _core.inspect(data_dir))
-    except RaftError as nearer:
-        return str(nearer)
+    except RaftError as inspect_error:
+        return str(inspect_error)
     if report["locked"]:
         return f"a node runs in {data_dir}: stop it, make sure that nothing restarts it, then recover"
     return str(error)
 
 
-def _warning(foreseen: Recovery) -> str:
-    lost = ", ".join(map(str, foreseen["lost"]))
+def _recovery_warning(preview: Recovery) -> str:
+    lost = ", ".join(map(str, preview["lost"]))
+    when = _append_time_suffix(preview)
     new = "nothing: all of it was known to be committed"
-    if foreseen["commit"] < foreseen["last_index"]:
-        new = f"entries after {foreseen['commit']}, which may never have been acknowledged, count as committed now"
+    if preview["commit"] < preview["last_index"]:
+        new = f"entries after {preview['commit']}, which may never have been acknowledged, count as committed now"
     return f"""\
-Node {foreseen["id"]} becomes the only member of cluster {foreseen["cluster"]!r}; the nodes {lost} are out for good.
+Node {preview["id"]} becomes the only member of cluster {preview["cluster"]!r}; the nodes {lost} are out for good.
 
-  kept        every entry of this log: through {foreseen["last_index"]}, term {foreseen["last_term"]}{_when(foreseen)}
+  kept        every entry of this log: through {preview["last_index"]}, term {preview["last_term"]}{when}
   may be lost what the others acknowledged and this node has not got, if there is any: this cannot be known from here
-  may be new  {new}{_lost_groups(foreseen)}
+  may be new  {new}{_lost_groups_warning(preview)}
   the others  must not run: if a majority of them does, it goes on by itself, and there are two clusters from
               now on. One that meets this node again stops; its data directory is to be removed, and it comes back as a
               new member
@@ -551,26 +559,26 @@ Of several directories that are left, take the one with the highest term, and am
 """
 
 
-def _lost_groups(recovery: Recovery) -> str:
-    lost = _listed(recovery["groups_without_copy"])
+def _lost_groups_warning(recovery: Recovery) -> str:
+    lost = _format_groups(recovery["groups_without_copy"])
     return f"\n  is lost     the state of groups that this node has no current copy of: {lost}" if lost else ""
 
 
-def _new_groups(done: Recovery) -> str:
-    lost = _listed(done["groups_without_copy"])
-    begin = "these groups continue with an older state or none, because the directory has no current copy of them"
-    return f"\n{begin}: {lost}" if lost else ""
+def _lost_groups_report(recovery: Recovery) -> str:
+    lost = _format_groups(recovery["groups_without_copy"])
+    explanation = "these groups continue with an older state or none, because the directory has no current copy of them"
+    return f"\n{explanation}: {lost}" if lost else ""
 
 
-def _listed(groups: list[tuple[str, str]]) -> str:
+def _format_groups(groups: list[tuple[str, str]]) -> str:
     return ", ".join(f"{kind} {name!r}" for kind, name in groups)
 
 
-def _counted(groups: int) -> str:
+def _group_count_suffix(groups: int) -> str:
     return f" and {groups} group{'s' if groups > 1 else ''}" if groups else ""
 
 
-def _when(recovery: Recovery) -> str:
+def _append_time_suffix(recovery: Recovery) -> str:
     if recovery["last_wall_ns"] is None:
         return ""
     moment = time.gmtime(recovery["last_wall_ns"] / 1e9)
@@ -585,11 +593,12 @@ def _is_confirmed(cluster: str) -> bool:
         return False
 
 
-def _report_recovered(done: Recovery) -> str:
-    lost = ", ".join(map(str, done["lost"]))
+def _report_recovered(recovery: Recovery) -> str:
+    lost = ", ".join(map(str, recovery["lost"]))
+    groups = _lost_groups_report(recovery)
     return f"""\
-node {done["id"]} is the only member of cluster {done["cluster"]!r} now; the nodes {lost} are out{_new_groups(done)}
-the directory as it was is at {done["copy"]}
+node {recovery["id"]} is the only member of cluster {recovery["cluster"]!r} now; the nodes {lost} are out{groups}
+the directory as it was is at {recovery["copy"]}
 start the node, and then new members: `aioraft add`, `aioraft promote`
 """
 
@@ -608,19 +617,19 @@ def _add_backup_arguments(parser: argparse.ArgumentParser) -> None:
 def _back_up(arguments: argparse.Namespace) -> ExitStatus:
     file, stale = arguments.file, arguments.stale
     try:
-        index, size, checksum, groups, lacking = ask(
+        index, size, checksum, groups, lacking = call_cluster(
             arguments, lambda client, timeout: client.backup(file, stale, True, timeout), changes=False
         )
     except OSError as error:
         raise CommandError(str(error), ExitStatus.UNREADABLE) from error
     except CommandError as error:
-        if error.status == ExitStatus.LATE:
+        if error.status == ExitStatus.TIMED_OUT:
             advice = "a large state needs a longer --timeout"
             advice += "" if stale else ", and without a majority --stale takes what the node has"
             raise CommandError(f"{error}; {advice}", error.status) from error
         raise
     if arguments.json:
-        found = Backup(
+        backup = Backup(
             file=file,
             index=index,
             bytes=size,
@@ -628,12 +637,12 @@ def _back_up(arguments: argparse.Namespace) -> ExitStatus:
             groups=groups,
             groups_without_copy=lacking,
         )
-        text = json.dumps(found)
+        text = json.dumps(backup)
     else:
-        state = f"the state after entry {index}{_counted(groups)}"
-        text = f"{printable(file)} holds {state}: {of_bytes(size)}, CRC-32 {checksum:08x}"
+        state = f"the state after entry {index}{_group_count_suffix(groups)}"
+        text = f"{printable(file)} holds {state}: {format_bytes(size)}, CRC-32 {checksum:08x}"
         if lacking:
-            text += f"\nit lacks these groups, which no node could save: {_listed(lacking)}"
+            text += f"\nit lacks these groups, which no node could save: {_format_groups(lacking)}"
     sys.stdout.write(f"{text}\n")
     return ExitStatus.OK
 
@@ -647,7 +656,7 @@ def _add_restore_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--cluster",
         metavar="NAME",
-        type=lambda text: checked(lambda: check_cluster(text)),
+        type=lambda text: check_argument(lambda: check_cluster(text)),
         default=os.environ.get("AIORAFT_CLUSTER") or "default",
         help="the new cluster's name (default: AIORAFT_CLUSTER, or 'default')",
     )
@@ -667,9 +676,9 @@ def _restore(arguments: argparse.Namespace) -> ExitStatus:
 
 
 def _report_restored(done: Restored) -> str:
-    lacking = _listed(done["groups_without_copy"])
+    lacking = _format_groups(done["groups_without_copy"])
     lost = f"\nthese groups are lost, because the backup has no copy of them: {lacking}" if lacking else ""
-    state = f"the state after entry {done['index']}{_counted(done['groups'])}"
+    state = f"the state after entry {done['index']}{_group_count_suffix(done['groups'])}"
     return f"""\
 node {done["id"]} is the only member of a new cluster {done["cluster"]!r}, with {state}{lost}
 the log continues after entry {done["begin"]}

@@ -38,16 +38,16 @@ from ._command import (
     add_cluster_arguments,
     add_group_argument,
     add_node_arguments,
-    ask,
-    checked,
+    admin_client_factory,
+    call_cluster,
+    check_argument,
     client_addresses,
     columns,
-    connected,
-    connecting,
-    need,
+    connect_client,
     printable,
+    require_modules,
     seconds,
-    tls_of,
+    tls_from_arguments,
 )
 
 if TYPE_CHECKING:
@@ -60,13 +60,13 @@ __all__ = ["COMMANDS"]
 _NOTE_MAX = 200
 """The maximum number of characters in the default note, which contains the path of a program."""
 
-_GRACE_OF_TTL = 0.08
-"""How long a command may take to end when its lock is lost, as a share of the time to live. Then it is killed,
-because another machine can get the lock a tenth of the time to live after the loss."""
+_GRACE_TTL_FRACTION = 0.08
+"""How long a command may take to end when its lock is lost, as a fraction of the lock's `ttl`. Then the command is
+killed, because another machine can get the lock `ttl / 10` seconds after the loss."""
 
 
-def _holding_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("name", metavar="NAME", type=_name, help="the name of the lock, or of the election")
+def _add_lock_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("name", metavar="NAME", type=_parse_name, help="the name of the lock, or of the election")
     parser.add_argument("argv", metavar="COMMAND", nargs="+", help="what to run, after --, with its arguments")
     add_cluster_arguments(parser, role="client", addresses=client_addresses)
     parser.add_argument(
@@ -75,24 +75,26 @@ def _holding_arguments(parser: argparse.ArgumentParser) -> None:
         type=lambda text: 0.0 if text == "0" else seconds(text),
         help="give up if the lock was not free in this time; 0 takes it only if it is free (default: wait for ever)",
     )
-    parser.add_argument("--note", metavar="TEXT", type=_note, help="who wants it and why (default: host and command)")
+    parser.add_argument(
+        "--note", metavar="TEXT", type=_parse_note, help="who wants it and why (default: host and command)"
+    )
     parser.add_argument(
         "--ttl",
         metavar="SECONDS",
-        type=lambda text: checked(lambda: check_ttl(seconds(text))),
+        type=lambda text: check_argument(lambda: check_ttl(seconds(text))),
         default=DEFAULT_TTL,
         help="the lock is free this long after the last contact with this machine (default: %(default)g)",
     )
 
 
-def _name(text: str) -> str:
+def _parse_name(text: str) -> str:
     if "\0" in text:
         raise argparse.ArgumentTypeError("NAME holds a zero byte")
-    return checked(lambda: check_name(text))
+    return check_argument(lambda: check_name(text))
 
 
-def _note(text: str) -> str:
-    return checked(lambda: check_note(text))
+def _parse_note(text: str) -> str:
+    return check_argument(lambda: check_note(text))
 
 
 def _default_note(program: str) -> str:
@@ -100,29 +102,32 @@ def _default_note(program: str) -> str:
     return f"{default_note()}: {program.encode(errors='replace').decode()}"[:_NOTE_MAX]
 
 
-def _run_holding(kind: str, arguments: argparse.Namespace) -> int:
-    need("msgspec")
-    config = Config(tls=tls_of(arguments), release_locks_on_exit=False)  # the command can outlive this process
-    child = LockedCommand(arguments.argv, arguments.ttl * _GRACE_OF_TTL)  # it forks: there must be no other threads yet
+def _run_locked(kind: str, arguments: argparse.Namespace) -> int:
+    require_modules("msgspec")
+    config = Config(
+        tls=tls_from_arguments(arguments), release_locks_on_exit=False
+    )  # the command can outlive this process
+    # This forks, so there must be no other threads yet.
+    child = LockedCommand(arguments.argv, arguments.ttl * _GRACE_TTL_FRACTION)
     try:
-        return asyncio.run(_hold(kind, arguments, config, child))
+        return asyncio.run(_run_with_signals(kind, arguments, config, child))
     finally:
         child.close()
 
 
-async def _hold(kind: str, arguments: argparse.Namespace, config: Config, child: LockedCommand) -> int:
-    with _signals(child) as stopped:
-        working = asyncio.create_task(_work(kind, arguments, config, child))
-        await asyncio.wait([working, stopped], return_when=asyncio.FIRST_COMPLETED)
-        if not working.done():
-            working.cancel()
-            await asyncio.wait([working])
-    if working.cancelled():
-        return 128 + stopped.result()
+async def _run_with_signals(kind: str, arguments: argparse.Namespace, config: Config, child: LockedCommand) -> int:
+    with _forward_signals(child) as early_signal:
+        work_task = asyncio.create_task(_acquire_and_run(kind, arguments, config, child))
+        await asyncio.wait([work_task, early_signal], return_when=asyncio.FIRST_COMPLETED)
+        if not work_task.done():
+            work_task.cancel()
+            await asyncio.wait([work_task])
+    if work_task.cancelled():
+        return 128 + early_signal.result()
     try:
-        return working.result()
+        return work_task.result()
     except LockTimeoutError as error:
-        raise CommandError(str(error), ExitStatus.LATE) from error
+        raise CommandError(str(error), ExitStatus.TIMED_OUT) from error
     except LockLostError as error:
         raise CommandError(
             f"{kind} {arguments.name!r} was lost, so the command was ended", ExitStatus.UNKNOWN
@@ -132,35 +137,35 @@ async def _hold(kind: str, arguments: argparse.Namespace, config: Config, child:
 
 
 @contextlib.contextmanager
-def _signals(child: LockedCommand) -> Generator[asyncio.Future[int]]:
-    """Pass signals on to the command. If one arrives before the command has begun, the future is resolved with its
-    number.
+def _forward_signals(child: LockedCommand) -> Generator[asyncio.Future[int]]:
+    """Forward signals to the command. If a signal arrives before the command has begun, the yielded future is resolved
+    with the signal's number.
     """
     loop = asyncio.get_running_loop()
-    stopped: asyncio.Future[int] = loop.create_future()
+    early_signal: asyncio.Future[int] = loop.create_future()
 
-    def take(number: signal.Signals) -> None:
+    def on_signal(number: signal.Signals) -> None:
         if child.has_begun:
             child.is_stopping |= number != signal.SIGHUP  # SIGHUP often means "reload"
             child.send(number, from_terminal=number == signal.SIGINT)
-        elif not stopped.done():
-            stopped.set_result(number)
+        elif not early_signal.done():
+            early_signal.set_result(number)
 
     numbers = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # under nohup it is ignored, and stays so
         numbers.append(signal.SIGHUP)
     for number in numbers:
-        loop.add_signal_handler(number, take, number)
+        loop.add_signal_handler(number, on_signal, number)
     try:
-        yield stopped
+        yield early_signal
     finally:
         for number in numbers:
             loop.remove_signal_handler(number)
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # asyncio has restored Python's own handler
 
 
-async def _work(kind: str, arguments: argparse.Namespace, config: Config, child: LockedCommand) -> int:
-    async with connected(arguments, config) as client:
+async def _acquire_and_run(kind: str, arguments: argparse.Namespace, config: Config, child: LockedCommand) -> int:
+    async with connect_client(arguments, config) as client:
         # `Lock` serves for elections, too: an election is a lock of another kind, whose holder others can watch.
         lock = Lock(
             client._claims,
@@ -175,14 +180,14 @@ async def _work(kind: str, arguments: argparse.Namespace, config: Config, child:
             child.begin({"AIORAFT_LOCK": arguments.name, "AIORAFT_TOKEN": str(grant.token)})
             try:
                 status = await child.wait()
-                await child.end_rest(arguments.ttl)
+                await child.end_remaining_processes(arguments.ttl)
             except asyncio.CancelledError:
                 await child.end()
                 raise
             return status
 
 
-_ENDING = """
+_DESCRIPTION_END = """
 The exit status is that of the command, or 128 plus the number of the signal that has ended it. If the lock is lost, the
 command gets SIGTERM, then SIGKILL. Signals to `aioraft lock` are passed on to it. After SIGTERM or SIGINT without a
 terminal, processes that it leaves behind have --ttl seconds to end under the lock, and are then killed. AIORAFT_TOKEN
@@ -191,17 +196,17 @@ refuse smaller ones.
 """
 
 
-def _command(name: str, kind: str, summary: str, description: str) -> Subcommand:
+def _lock_subcommand(name: str, kind: str, summary: str, description: str) -> Subcommand:
     return Subcommand(
         name=name,
         summary=summary,
-        description=description + _ENDING,
-        add_arguments=_holding_arguments,
-        run=functools.partial(_run_holding, kind),
+        description=description + _DESCRIPTION_END,
+        add_arguments=_add_lock_arguments,
+        run=functools.partial(_run_locked, kind),
     )
 
 
-_NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # as shells have them
+_NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # the exit statuses that shells use
 
 
 class LockedCommand:
@@ -216,17 +221,17 @@ class LockedCommand:
         """`grace` is the seconds between SIGTERM and SIGKILL, when the command has to end."""
         self._grace = grace
         self._has_group = not sys.stdin.isatty()
-        reading, self._writing = os.pipe()
+        read_fd, self._write_fd = os.pipe()
         self._pid = os.fork()
         if self._pid == 0:
-            os.close(self._writing)
-            _become(command, reading, has_group=self._has_group)
-        os.close(reading)
+            os.close(self._write_fd)
+            _wait_and_exec(command, read_fd, has_group=self._has_group)
+        os.close(read_fd)
         if self._has_group:  # parent and child both create the group, since either may run first
             with contextlib.suppress(PermissionError):
                 os.setpgid(self._pid, self._pid)
-        self._guard = OrphanGuard(-self._pid if self._has_group else self._pid, grace, not_kept=self._writing)
-        self._ended = watch(self._pid)
+        self._guard = OrphanGuard(-self._pid if self._has_group else self._pid, grace, fd_to_close=self._write_fd)
+        self._exit_watch = watch_exit(self._pid)
         self.has_begun = False
         """Whether `begin` was called."""
         self.is_stopping = False
@@ -236,8 +241,8 @@ class LockedCommand:
     def begin(self, environment: Mapping[str, str]) -> None:
         """Run the command, with `environment` added to the environment of this process."""
         self.has_begun = True
-        os.write(self._writing, "\0".join(f"{name}={value}" for name, value in environment.items()).encode() + b"\0")
-        os.close(self._writing)
+        os.write(self._write_fd, "\0".join(f"{name}={value}" for name, value in environment.items()).encode() + b"\0")
+        os.close(self._write_fd)
 
     async def wait(self) -> int:
         """Wait until the command has ended, and return its exit status: 128 plus the number of the signal if one has
@@ -245,14 +250,14 @@ class LockedCommand:
         """
         if self._status is None:
             loop, ended = asyncio.get_running_loop(), asyncio.Event()
-            loop.add_reader(self._ended, ended.set)
+            loop.add_reader(self._exit_watch, ended.set)
             try:
                 await ended.wait()
             finally:
-                loop.remove_reader(self._ended)
+                loop.remove_reader(self._exit_watch)
         return self._reap()
 
-    async def end_rest(self, seconds: float) -> None:
+    async def end_remaining_processes(self, seconds: float) -> None:
         """After SIGTERM or SIGINT, wait up to `seconds` for the processes that the command has started, then kill them.
 
         A shell ends at once, while its children may still be at work, or may have missed the signal.
@@ -260,13 +265,13 @@ class LockedCommand:
         if not (self.is_stopping and self._has_group):
             return
         deadline = time.monotonic() + seconds
-        while self._has_rest():
+        while self._has_remaining_processes():
             if time.monotonic() >= deadline:
                 self.send(signal.SIGKILL)
                 return
             await asyncio.sleep(_GUARD_POLL_S)
 
-    def _has_rest(self) -> bool:
+    def _has_remaining_processes(self) -> bool:
         with contextlib.suppress(ChildProcessError):  # as PID 1 of a container, this process must reap the orphans
             os.waitpid(-self._pid, os.WNOHANG)
         try:
@@ -289,7 +294,7 @@ class LockedCommand:
     def send(self, number: signal.Signals, *, from_terminal: bool = False) -> None:
         """Send a signal to the command.
 
-        A signal `from_terminal` is not sent again to a command in our process group, which has received it already.
+        A signal `from_terminal` is not sent if the command is in our process group: the terminal has sent it already.
         """
         if not self.has_begun or (from_terminal and not self._has_group):
             return
@@ -304,10 +309,10 @@ class LockedCommand:
     def close(self) -> None:
         """End the child process if the command has not begun."""
         if not self.has_begun:
-            os.close(self._writing)
+            os.close(self._write_fd)
             self._reap()
         self._guard.close()
-        self._ended.close()
+        self._exit_watch.close()
 
     def _reap(self) -> int:
         if self._status is None:
@@ -317,7 +322,7 @@ class LockedCommand:
         return self._status
 
 
-def _become(command: list[str], reading: int, *, has_group: bool) -> NoReturn:
+def _wait_and_exec(command: list[str], read_fd: int, *, has_group: bool) -> NoReturn:
     """Wait in the child process for `begin`, then run the command."""
     status = _NOT_EXECUTABLE
     try:
@@ -325,7 +330,7 @@ def _become(command: list[str], reading: int, *, has_group: bool) -> NoReturn:
             os.setpgid(0, 0)
         end_with_parent()  # in case the `OrphanGuard` is killed together with the parent
         environment = b""
-        while part := os.read(reading, 4096):
+        while part := os.read(read_fd, 4096):
             environment += part
         if environment:
             pairs = (pair.partition("=") for pair in os.fsdecode(environment).split("\0") if pair)
@@ -344,7 +349,7 @@ def _become(command: list[str], reading: int, *, has_group: bool) -> NoReturn:
 _PR_SET_PDEATHSIG = 1
 
 _GUARD_POLL_S = 0.02
-"""How often to check whether processes of the command have ended. Only their parent could wait for them instead."""
+"""How often to poll whether the command's processes have ended. Only their parent could `wait` for them."""
 
 
 class ExitWatch(Protocol):
@@ -361,7 +366,7 @@ class ExitWatch(Protocol):
 if sys.platform == "darwin":
     import select
 
-    def watch(child: int) -> ExitWatch:
+    def watch_exit(child: int) -> ExitWatch:
         """Watch a child of this process."""
         queue = select.kqueue()
         end = select.kevent(child, select.KQ_FILTER_PROC, select.KQ_EV_ADD, select.KQ_NOTE_EXIT)
@@ -369,15 +374,15 @@ if sys.platform == "darwin":
         return queue
 else:
 
-    def watch(child: int) -> ExitWatch:
+    def watch_exit(child: int) -> ExitWatch:
         """Watch a child of this process."""
         return open(os.pidfd_open(child), "rb", buffering=0)
 
 
 def end_with_parent() -> None:
-    """On Linux, have this process get SIGTERM when its parent ends, however that ends.
+    """On Linux, ask the kernel to send SIGTERM to this process when its parent ends for any reason.
 
-    The signal can come once for each thread of the parent, because Linux reparents this process to the next one.
+    The signal can come once for each thread of the parent, because Linux reparents this process to the next thread.
     """
     if sys.platform == "linux":
         import ctypes  # no other command needs it
@@ -388,56 +393,56 @@ def end_with_parent() -> None:
 class OrphanGuard:
     """A second child process, which ends the command if the parent of both ends without having called `close`.
 
-    `guarded` is a process id, or a negated process group id. It gets SIGTERM, and SIGKILL after `grace` seconds. On
+    `target` is a process id, or a negated process group id. It gets SIGTERM, and SIGKILL after `grace` seconds. On
     Linux the kernel sends SIGTERM to the command's first process, and the guard sends it to the others only once that
     process has ended. Create the guard while the parent has only one thread.
     """
 
-    def __init__(self, guarded: int, grace: float, *, not_kept: int) -> None:
-        """`not_kept` is the writing end of a pipe whose reader waits for EOF, so the guard closes its copy."""
-        reading, self._writing = os.pipe()
+    def __init__(self, target: int, grace: float, *, fd_to_close: int) -> None:
+        """`fd_to_close` is the writing end of a pipe whose reader waits for EOF, so the guard closes its copy."""
+        read_fd, self._write_fd = os.pipe()
         self._pid = os.fork()
         if self._pid == 0:
-            _stand_guard(guarded, grace, reading, (self._writing, not_kept))
-        os.close(reading)
+            _stand_guard(target, grace, read_fd, (self._write_fd, fd_to_close))
+        os.close(read_fd)
 
     def close(self) -> None:
         """Kill the guard before its pipe is closed, so that it sends nothing."""
         os.kill(self._pid, signal.SIGKILL)
         os.waitpid(self._pid, 0)
-        os.close(self._writing)
+        os.close(self._write_fd)
 
 
-def _stand_guard(guarded: int, grace: float, reading: int, not_kept: tuple[int, ...]) -> None:
+def _stand_guard(target: int, grace: float, read_fd: int, fds_to_close: tuple[int, ...]) -> None:
     try:
         os.setpgid(0, 0)  # Ctrl-C in the terminal must not end the guard
-        for descriptor in not_kept:
+        for descriptor in fds_to_close:
             os.close(descriptor)
-        nothing = os.open(os.devnull, os.O_RDWR)
+        devnull = os.open(os.devnull, os.O_RDWR)
         for descriptor in range(3):  # the guard must not keep open a pipe that reads the command's output
-            os.dup2(nothing, descriptor)
-        os.read(reading, 1)  # nothing is ever written: this returns when the pipe is closed
+            os.dup2(devnull, descriptor)
+        os.read(read_fd, 1)  # nothing is ever written: this returns when the pipe is closed
         deadline = time.monotonic() + grace
-        # On Linux the command's first process has just got SIGTERM. Some programs quit at once if they get a second.
-        if sys.platform != "linux" or _has_ended_by(abs(guarded), deadline):
-            os.kill(guarded, signal.SIGTERM)
-        if not _has_ended_by(guarded, deadline):
-            os.kill(guarded, signal.SIGKILL)
+        # On Linux the command's first process has just got SIGTERM. Some programs quit at once if they get two.
+        if sys.platform != "linux" or _has_ended_by(abs(target), deadline):
+            os.kill(target, signal.SIGTERM)
+        if not _has_ended_by(target, deadline):
+            os.kill(target, signal.SIGKILL)
     finally:
         os._exit(0)
 
 
-def _has_ended_by(guarded: int, deadline: float) -> bool:
+def _has_ended_by(target: int, deadline: float) -> bool:
     try:
         while time.monotonic() < deadline:
             time.sleep(_GUARD_POLL_S)
-            os.kill(guarded, 0)
+            os.kill(target, 0)
     except ProcessLookupError:
         return True
     return False
 
 
-HOLDERS = 5000
+HOLDERS_MAX = 5000
 """How many holders to ask a node for. This is more than one answer can hold, so the node sends as many as fit."""
 
 
@@ -462,36 +467,40 @@ def _listing_arguments(parser: argparse.ArgumentParser) -> None:
 def _show_locks(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.release is not None:
         return _release(arguments)
-    held, is_cut = holders(arguments, "")
+    held, is_truncated = fetch_holders(arguments, "")
     if arguments.json:
-        lines = [json.dumps({"locks": [dataclasses.asdict(it) for it in held], "more": is_cut}, indent=2)]
+        lines = [json.dumps({"locks": [dataclasses.asdict(it) for it in held], "more": is_truncated}, indent=2)]
     else:
         lines = columns(_table_of_locks(held)) if held else ["no lock is held"]
-        lines += ["and more, which have no room here"] if is_cut else []
+        lines += ["and more, which have no room here"] if is_truncated else []
     sys.stdout.write("".join(f"{line}\n" for line in lines))
     return ExitStatus.OK
 
 
-def holders(arguments: argparse.Namespace, name: str) -> tuple[list[LockHolder], bool]:
-    """Return the holders of the lock `name`, or of all locks if `name` is empty, and whether the list was cut."""
+def fetch_holders(arguments: argparse.Namespace, name: str) -> tuple[list[LockHolder], bool]:
+    """Return the holders of the lock `name`, or of all locks if `name` is empty, and whether some are missing."""
     group: tuple[str, str] | None = arguments.group
-    rows, is_cut = ask(arguments, lambda client, timeout: client.locks(HOLDERS, name, timeout, group), changes=False)
-    return [holder_from_core(row) for row in rows], is_cut
+    rows, is_truncated = call_cluster(
+        arguments, lambda client, timeout: client.locks(HOLDERS_MAX, name, timeout, group), changes=False
+    )
+    return [holder_from_core(row) for row in rows], is_truncated
 
 
 def _release(arguments: argparse.Namespace) -> ExitStatus:
     what, name = f"{arguments.kind} {arguments.release!r}", f"{arguments.kind}:{arguments.release}"
-    held, _ = holders(arguments, name)
-    found = [it for it in held if arguments.token in (None, it.token)]
-    each = "; ".join(f"--token {it.token} for {it}" for it in held)
+    held, _ = fetch_holders(arguments, name)
+    matching = [it for it in held if arguments.token in (None, it.token)]
+    token_hints = "; ".join(f"--token {it.token} for {it}" for it in held)
     if not held:
         raise CommandError(f"{what}: no node or client holds it", ExitStatus.REFUSED)
-    if not found:
-        raise CommandError(f"{what}: no holder has the token {arguments.token}; give {each}", ExitStatus.REFUSED)
-    if len(found) > 1 and arguments.token is None:
-        raise CommandError(f"{what} has {len(found)} holders: say which one loses it, {each}", ExitStatus.REFUSED)
-    holder = found[0]  # holders that got it at the same time have the same token
-    ask(
+    if not matching:
+        raise CommandError(f"{what}: no holder has the token {arguments.token}; give {token_hints}", ExitStatus.REFUSED)
+    if len(matching) > 1 and arguments.token is None:
+        raise CommandError(
+            f"{what} has {len(matching)} holders: say which one loses it, {token_hints}", ExitStatus.REFUSED
+        )
+    holder = matching[0]  # holders that got it at the same time have the same token
+    call_cluster(
         arguments,
         lambda client, timeout: client.release(name, holder.token, arguments.with_others, timeout, arguments.group),
         changes=True,
@@ -543,82 +552,84 @@ class ListedClient(TypedDict):
     """How long ago the client's session was last renewed, in replicated time; None from a node of an older version."""
 
 
-class _FoundClients(NamedTuple):
+class _NodeClients(NamedTuple):
     """The clients that one node knows."""
 
     node: int
     clients: list[tuple[int, int, tuple[str, int, int] | None]]
-    is_cut: bool
-    trouble: str | None = None
+    is_truncated: bool
+    error: str | None = None
     """Why the node did not answer."""
 
 
 def _show_clients(arguments: argparse.Namespace) -> ExitStatus:
-    first, members, (rows, is_cut) = ask(arguments, _look, changes=False)
+    first, members, (rows, is_truncated) = call_cluster(arguments, _query_first_node, changes=False)
     others = [it for it in members["members"] if it["connected"] and it["id"] != first.node]
-    found = [first, *_ask_others(others, connecting(arguments), arguments.timeout)]
-    clients = _put_together(found, [holder_from_core(row) for row in rows])
-    is_cut = is_cut or any(one.is_cut for one in found)
-    troubles = [f"node {one.node} does not say which clients it has: {one.trouble}" for one in found if one.trouble]
+    answers = [first, *_ask_others(others, admin_client_factory(arguments), arguments.timeout)]
+    clients = _merge_clients(answers, [holder_from_core(row) for row in rows])
+    is_truncated = is_truncated or any(answer.is_truncated for answer in answers)
+    errors = [
+        f"node {answer.node} does not say which clients it has: {answer.error}" for answer in answers if answer.error
+    ]
     if arguments.json:
-        lines = [json.dumps({"clients": clients, "more": is_cut, "troubles": troubles}, indent=2)]
+        lines = [json.dumps({"clients": clients, "more": is_truncated, "troubles": errors}, indent=2)]
     else:
         lines = columns(_table_of_clients(clients)) if clients else ["no client is known"]
-        lines += ["and perhaps more, which have no room here"] if is_cut else []
-        lines += [printable(trouble) for trouble in troubles]
+        lines += ["and perhaps more, which have no room here"] if is_truncated else []
+        lines += [printable(error) for error in errors]
     sys.stdout.write("".join(f"{line}\n" for line in lines))
     return ExitStatus.OK
 
 
-def _look(
+def _query_first_node(
     client: _core.AdminClient, timeout: float
-) -> tuple[_FoundClients, Members, tuple[list[tuple[str, int, int, int | None, int, str]], bool]]:
-    number = cast("int", client.status(timeout)["id"])
-    held = client.locks(HOLDERS, "", timeout)
-    return _clients_of(number, client, timeout), cast("Members", client.members(timeout)), held
+) -> tuple[_NodeClients, Members, tuple[list[tuple[str, int, int, int | None, int, str]], bool]]:
+    node_id = cast("int", client.status(timeout)["id"])
+    held = client.locks(HOLDERS_MAX, "", timeout)
+    return _clients_of(node_id, client, timeout), cast("Members", client.members(timeout)), held
 
 
-def _clients_of(number: int, client: _core.AdminClient, timeout: float) -> _FoundClients:
+def _clients_of(node_id: int, client: _core.AdminClient, timeout: float) -> _NodeClients:
     try:
-        return _FoundClients(number, *client.clients(timeout))
+        return _NodeClients(node_id, *client.clients(timeout))
     except AdminError as error:
-        return _FoundClients(number, [], is_cut=False, trouble=str(error))
+        return _NodeClients(node_id, [], is_truncated=False, error=str(error))
 
 
 def _ask_others(
     members: Sequence[Member], connect: Callable[[str], _core.AdminClient], timeout: float
-) -> Iterator[_FoundClients]:
+) -> Iterator[_NodeClients]:
     """Ask all nodes at once, so that the timeouts of those that do not answer do not add up."""
     from concurrent.futures import ThreadPoolExecutor  # most commands do not need it
 
-    def ask_one(member: Member) -> _FoundClients:
+    def ask_one(member: Member) -> _NodeClients:
         return _clients_of(member["id"], connect(member["address"]), timeout)
 
     with ThreadPoolExecutor(max(1, len(members))) as threads:
         yield from threads.map(ask_one, members)
 
 
-def _put_together(found: Sequence[_FoundClients], held: Sequence[LockHolder]) -> list[ListedClient]:
+def _merge_clients(answers: Sequence[_NodeClients], held: Sequence[LockHolder]) -> list[ListedClient]:
     clients: dict[int, ListedClient] = {}
-    for one in found:
-        for number, silent_ns, connection in one.clients:
-            client = clients.setdefault(number, _unknown(number))
+    for answer in answers:
+        for client_id, silent_ns, connection in answer.clients:
+            client = clients.setdefault(client_id, _empty_client(client_id))
             client["heard_s"] = min(silent_ns / 1e9, client["heard_s"] or silent_ns / 1e9)
             if connection is not None:
                 address, connected_ns, idle_ns = connection
-                client["node"], client["address"] = one.node, address
+                client["node"], client["address"] = answer.node, address
                 client["connected_s"], client["idle_s"] = connected_ns / 1e9, idle_ns / 1e9
     for it in held:
         if it.is_client:
-            client = clients.setdefault(it.holder, _unknown(it.holder))
+            client = clients.setdefault(it.holder, _empty_client(it.holder))
             client["note"] = it.note
             client["holds"].append(f"{it.kind} {it.name}")
     return sorted(clients.values(), key=lambda client: (client["node"] is None, client["node"] or 0, client["id"]))
 
 
-def _unknown(number: int) -> ListedClient:
+def _empty_client(client_id: int) -> ListedClient:
     return {
-        "id": number,
+        "id": client_id,
         "note": "",
         "holds": [],
         "node": None,
@@ -629,14 +640,21 @@ def _unknown(number: int) -> ListedClient:
     }
 
 
-def _table_of_clients(found: Sequence[ListedClient]) -> Iterator[tuple[object, ...]]:
+def _table_of_clients(clients: Sequence[ListedClient]) -> Iterator[tuple[object, ...]]:
     yield ("client", "node", "comes from", "connected for", "idle for", "holds", "note")
-    for it in found:
+    for it in clients:
         where = ("-" if it["node"] is None else str(it["node"]), it["address"] or "-")
-        yield (it["id"], *where, _ago(it["connected_s"]), _ago(it["idle_s"]), ", ".join(it["holds"]), it["note"])
+        yield (
+            it["id"],
+            *where,
+            _format_seconds(it["connected_s"]),
+            _format_seconds(it["idle_s"]),
+            ", ".join(it["holds"]),
+            it["note"],
+        )
 
 
-def _ago(seconds: float | None) -> str:
+def _format_seconds(seconds: float | None) -> str:
     return "-" if seconds is None else f"{seconds:.0f} s"
 
 
@@ -656,7 +674,7 @@ or the client is gone.
 
 
 COMMANDS = (
-    _command(
+    _lock_subcommand(
         "lock",
         "lock",
         "run a command while no other machine does",
@@ -665,7 +683,7 @@ Runs a command under a lock of the cluster: `aioraft lock backup --node node-1:7
 same lock as that of `Node.lock` and `Client.lock`.
 """,
     ),
-    _command(
+    _lock_subcommand(
         "elect",
         "election",
         "run a command on the machine that is elected",

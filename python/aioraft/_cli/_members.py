@@ -20,18 +20,18 @@ from ._command import (
     Subcommand,
     add_group_argument,
     add_node_arguments,
-    ask,
+    admin_client_factory,
+    call_cluster,
     columns,
-    connecting,
     count,
-    ids_of,
+    exit_status_of_admin,
+    format_bytes,
     member,
     node_address,
     node_id,
-    of_bytes,
     printable,
+    resolve_member_ids,
     sections,
-    status_of_admin,
     utf8_text,
 )
 
@@ -41,20 +41,20 @@ if TYPE_CHECKING:
 __all__ = ["COMMANDS", "CountedGroups", "Member", "Members", "NodeStatus", "Peer", "StatusAnswer", "role_of"]
 
 
-def _arguments(parser: argparse.ArgumentParser) -> None:
+def _add_query_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=5)
 
 
 def _show_status(arguments: argparse.Namespace) -> ExitStatus:
-    figures = ask(arguments, _look, changes=False)
-    text = json.dumps(figures, indent=2) + "\n" if arguments.json else sections(_parts(figures))
+    status = call_cluster(arguments, _fetch_status, changes=False)
+    text = json.dumps(status, indent=2) + "\n" if arguments.json else sections(_status_sections(status))
     sys.stdout.write(text)
-    return ExitStatus.PROBLEM_FOUND if figures["leader"] is None else ExitStatus.OK
+    return ExitStatus.PROBLEM_FOUND if status["leader"] is None else ExitStatus.OK
 
 
-def _look(client: _core.AdminClient, timeout: float) -> StatusAnswer:
-    status, found = cast("NodeStatus", client.status(timeout)), cast("Members", client.members(timeout))
-    voters = [it for it in found["members"] if it["votes"]]
+def _fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
+    status, membership = cast("NodeStatus", client.status(timeout)), cast("Members", client.members(timeout))
+    voters = [it for it in membership["members"] if it["votes"]]
     connected = sum(it["connected"] for it in voters)
     return {
         **status,
@@ -73,44 +73,44 @@ connections to the others. Of several nodes it asks the first that can be reache
 
 Ends with status 1 if the node knows of no leader.
 """,
-    add_arguments=_arguments,
+    add_arguments=_add_query_arguments,
     run=_show_status,
 )
 
 
-def _parts(figures: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
-    starts = f"started {figures['boot']} time{'s' if figures['boot'] != 1 else ''}"
-    yield "node", [f"{figures['id']} of cluster {figures['cluster']!r} at {figures['address']}, {starts}"]
-    yield "version", [f"aioraft {figures['version']}"]
-    yield "role", [f"{figures['role']} in term {figures['term']}{_leads(figures)}"]
-    if figures["trouble"] is not None:
-        yield "trouble", [figures["trouble"]]
-    yield "voters", [_voters(figures)]
-    if figures["difference"] is not None:
-        yield "difference", [f"the copies of the state differ: {figures['difference']}"]
-    yield "log", list(_log(figures))
-    snapshot = f"of entry {figures['snapshot_index']}, {of_bytes(figures['snapshot_bytes'])}"
-    yield "snapshot", [snapshot if figures["snapshot_index"] else "none yet"]
-    yield "proposals", [f"{figures['pending_proposals']} of this node under way, {figures['reproposals']} sent again"]
-    took = f"the last took {_ms(figures['fsync_last_ns'])}, the longest {_ms(figures['fsync_max_ns'])}"
-    yield "fsyncs", [f"{figures['fsyncs']}; {took}" if figures["fsyncs"] else "none yet"]
-    if figures["groups"] is not None and figures["groups"]["known"]:
-        yield "groups", [_groups(figures["groups"])]
-    if figures["peers"]:
-        yield "peers", columns(_peers(figures))
+def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
+    starts = f"started {status['boot']} time{'s' if status['boot'] != 1 else ''}"
+    yield "node", [f"{status['id']} of cluster {status['cluster']!r} at {status['address']}, {starts}"]
+    yield "version", [f"aioraft {status['version']}"]
+    yield "role", [f"{status['role']} in term {status['term']}{_leader_suffix(status)}"]
+    if status["trouble"] is not None:
+        yield "trouble", [status["trouble"]]
+    yield "voters", [_voters_line(status)]
+    if status["difference"] is not None:
+        yield "difference", [f"the copies of the state differ: {status['difference']}"]
+    yield "log", list(_log_lines(status))
+    snapshot = f"of entry {status['snapshot_index']}, {format_bytes(status['snapshot_bytes'])}"
+    yield "snapshot", [snapshot if status["snapshot_index"] else "none yet"]
+    yield "proposals", [f"{status['pending_proposals']} of this node under way, {status['reproposals']} sent again"]
+    took = f"the last took {_format_ms(status['fsync_last_ns'])}, the longest {_format_ms(status['fsync_max_ns'])}"
+    yield "fsyncs", [f"{status['fsyncs']}; {took}" if status["fsyncs"] else "none yet"]
+    if status["groups"] is not None and status["groups"]["known"]:
+        yield "groups", [_groups_line(status["groups"])]
+    if status["peers"]:
+        yield "peers", columns(_peer_rows(status))
 
 
-def _voters(figures: StatusAnswer) -> str:
-    voters, connected, spare = (figures[key] for key in ("voters", "voters_connected", "failures_tolerated"))
+def _voters_line(status: StatusAnswer) -> str:
+    voters, connected, tolerated = (status[key] for key in ("voters", "voters_connected", "failures_tolerated"))
     if connected <= voters // 2:
         return (
             f"{connected} of {voters} are connected: no majority, so nothing can be changed. Start the others again; "
             "if their disks are lost, see `aioraft recover`"
         )
-    return f"{connected} of {voters} are connected; failures tolerated: {spare}"
+    return f"{connected} of {voters} are connected; failures tolerated: {tolerated}"
 
 
-def _groups(counts: CountedGroups) -> str:
+def _groups_line(counts: CountedGroups) -> str:
     text = f"{counts['known']}; this node leads {counts['led']}"
     if counts["leaderless"]:
         text += f"; {counts['leaderless']} without a leader"
@@ -119,39 +119,41 @@ def _groups(counts: CountedGroups) -> str:
     return text
 
 
-def _leads(figures: StatusAnswer) -> str:
-    leader = figures["leader"]
-    return "" if leader == figures["id"] else "; no leader is known" if leader is None else f"; node {leader} leads"
+def _leader_suffix(status: StatusAnswer) -> str:
+    leader = status["leader"]
+    return "" if leader == status["id"] else "; no leader is known" if leader is None else f"; node {leader} leads"
 
 
-def _peers(figures: StatusAnswer) -> Iterator[tuple[object, ...]]:
-    # Only the leader knows how far the others are.
-    leads = figures["leader"] == figures["id"]
-    yield ("node", "address", *(("holds", "sent as") if leads else ()), "connection")
-    for peer in figures["peers"]:
-        holds = "" if peer["matched"] is None else peer["matched"]
+def _peer_rows(status: StatusAnswer) -> Iterator[tuple[object, ...]]:
+    # Only the leader knows how much of the log each peer has.
+    is_leader = status["leader"] == status["id"]
+    yield ("node", "address", *(("holds", "sent as") if is_leader else ()), "connection")
+    for peer in status["peers"]:
+        matched = "" if peer["matched"] is None else peer["matched"]
         connection = "up" if peer["connected"] else peer["trouble"] or "down"
-        yield (peer["id"], peer["address"], *((holds, peer["state"] or "") if leads else ()), connection)
+        yield (peer["id"], peer["address"], *((matched, peer["state"] or "") if is_leader else ()), connection)
 
 
-def _log(figures: StatusAnswer) -> Iterator[str]:
-    if figures["last_index"] < figures["first_index"]:
-        yield f"no entries, begins at {figures['first_index']}"
+def _log_lines(status: StatusAnswer) -> Iterator[str]:
+    if status["last_index"] < status["first_index"]:
+        yield f"no entries, begins at {status['first_index']}"
     else:
-        yield f"entries {figures['first_index']} to {figures['last_index']}, {of_bytes(figures['log_bytes'])} on disk"
-    behind = figures["applied"] - figures["python_applied"]
-    yield f"committed through {figures['commit']}, applied through {figures['python_applied']}" + (
+        yield f"entries {status['first_index']} to {status['last_index']}, {format_bytes(status['log_bytes'])} on disk"
+    behind = status["applied"] - status["python_applied"]
+    yield f"committed through {status['commit']}, applied through {status['python_applied']}" + (
         f" ({behind} wait for the application)" if behind > 0 else ""
     )
 
 
-def _ms(nanoseconds: int) -> str:
+def _format_ms(nanoseconds: int) -> str:
     return f"{nanoseconds / 1e6:.1f} ms"
 
 
 def _show_members(arguments: argparse.Namespace) -> ExitStatus:
-    found = cast("Members", ask(arguments, lambda client, timeout: client.members(timeout), changes=False))
-    lines = [json.dumps(found, indent=2)] if arguments.json else columns(_table_of_members(found))
+    membership = cast(
+        "Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False)
+    )
+    lines = [json.dumps(membership, indent=2)] if arguments.json else columns(_table_of_members(membership))
     sys.stdout.write("".join(f"{line}\n" for line in lines))
     return ExitStatus.OK
 
@@ -163,24 +165,24 @@ _MEMBERS = Subcommand(
 Shows who belongs to a running cluster, as far as the node that is asked knows: ids, addresses, who votes, who leads. Of
 several nodes it asks the first that can be reached.
 """,
-    add_arguments=_arguments,
+    add_arguments=_add_query_arguments,
     run=_show_members,
 )
 
 
-def _table_of_members(found: Members) -> Iterator[tuple[object, ...]]:
-    has_metadata = any(it["metadata"] for it in found["members"])
+def _table_of_members(membership: Members) -> Iterator[tuple[object, ...]]:
+    has_metadata = any(it["metadata"] for it in membership["members"])
     yield ("node", "address", "role", "connection", "identity", *(("metadata",) if has_metadata else ()))
-    for it in found["members"]:
+    for it in membership["members"]:
         metadata = ", ".join(f"{key}={value}" for key, value in it["metadata"].items())
         identity = it["identity"] or "not met yet"
         connection = "up" if it["connected"] else "down"
-        where = it["address"] or "not known"
-        yield (it["id"], where, role_of(it, found), connection, identity, *((metadata,) if has_metadata else ()))
+        address = it["address"] or "not known"
+        yield (it["id"], address, role_of(it, membership), connection, identity, *((metadata,) if has_metadata else ()))
 
 
-def role_of(member: Member, found: Members) -> str:
-    return "leader" if member["id"] == found["leader"] else "voter" if member["votes"] else "learner"
+def role_of(member: Member, membership: Members) -> str:
+    return "leader" if member["id"] == membership["leader"] else "voter" if member["votes"] else "learner"
 
 
 class Peer(TypedDict):
@@ -288,7 +290,7 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--metadata",
         metavar="KEY=VALUE",
-        type=_pair,
+        type=_parse_key_value,
         action="append",
         default=[],
         help="a fact about the node, which all nodes can read; repeat the option for several",
@@ -297,27 +299,32 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _add(arguments: argparse.Namespace) -> ExitStatus:
-    earlier = _earlier(arguments)
-    number = arguments.id if earlier is None else earlier["id"]
-    (added,) = _change(arguments, [("add", number, arguments.address, dict(arguments.metadata))])
+    existing = _find_existing_member(arguments)
+    number = arguments.id if existing is None else existing["id"]
+    (added,) = _change_members(arguments, [("add", number, arguments.address, dict(arguments.metadata))])
     if not arguments.json:
-        sys.stdout.write(f"node {added} {_state(arguments.address, added, earlier)}\n")
+        sys.stdout.write(f"node {added} {_added_message(arguments.address, added, existing)}\n")
     return ExitStatus.OK
 
 
-def _state(address: str, number: int, earlier: Member | None) -> str:
-    if earlier and earlier["votes"]:
+def _added_message(address: str, number: int, existing: Member | None) -> str:
+    if existing and existing["votes"]:
         return "is a member already, and votes"
     vote = f"give it a vote with `aioraft promote {number}`"
-    if earlier and earlier["identity"]:
+    if existing and existing["identity"]:
         return f"is a member already: {vote}"
     return f"may join, without a vote: start it at {address} with id={number}, and {vote}"
 
 
-def _earlier(arguments: argparse.Namespace) -> Member | None:
-    """Return the member if it was added before. Raises CommandError if another member has its id or its address."""
-    found = cast("Members", ask(arguments, lambda client, timeout: client.members(timeout), changes=False))
-    for it in found["members"]:
+def _find_existing_member(arguments: argparse.Namespace) -> Member | None:
+    """Return the member that `aioraft add` describes, if it was added before.
+
+    Raises CommandError if another member has its id, or a connected one has its address.
+    """
+    membership = cast(
+        "Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False)
+    )
+    for it in membership["members"]:
         if it["id"] == arguments.id:
             if it["address"] == arguments.address:
                 return it
@@ -326,9 +333,9 @@ def _earlier(arguments: argparse.Namespace) -> Member | None:
                 "choose another one",
                 ExitStatus.REFUSED,
             )
-    for it in found["members"]:
+    for it in membership["members"]:
         if it["address"] == arguments.address:
-            # The answer to an earlier `aioraft add` for this node was lost.
+            # A learner at this address: assume that the answer to an earlier `aioraft add` for it was lost.
             if arguments.id == 0 and not it["votes"]:
                 return it
             # A new node may take the address of one that is gone.
@@ -349,29 +356,31 @@ def _ids_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _promote(arguments: argparse.Namespace) -> ExitStatus:
-    return _each(arguments, "promote", "votes now")
+    return _change_each(arguments, "promote", "votes now")
 
 
 def _demote(arguments: argparse.Namespace) -> ExitStatus:
-    return _each(arguments, "demote", "is a learner now, and does not vote")
+    return _change_each(arguments, "demote", "is a learner now, and does not vote")
 
 
 def _remove(arguments: argparse.Namespace) -> ExitStatus:
-    return _each(arguments, "remove", "is no longer a member, and its id is never used again")
+    return _change_each(arguments, "remove", "is no longer a member, and its id is never used again")
 
 
-def _each(arguments: argparse.Namespace, action: str, done: str) -> ExitStatus:
-    wanted = ids_of(arguments, arguments.ids)
-    ids = _change(arguments, [(action, number, "", {}) for number in wanted], force=arguments.force)
+def _change_each(arguments: argparse.Namespace, action: str, success_text: str) -> ExitStatus:
+    wanted = resolve_member_ids(arguments, arguments.ids)
+    ids = _change_members(arguments, [(action, number, "", {}) for number in wanted], force=arguments.force)
     if not arguments.json:
-        sys.stdout.write("".join(f"node {number} {done}\n" for number in ids))
+        sys.stdout.write("".join(f"node {number} {success_text}\n" for number in ids))
     return ExitStatus.OK
 
 
-def _change(arguments: argparse.Namespace, changes: list[_Change], *, force: bool = False) -> list[int]:
+def _change_members(arguments: argparse.Namespace, changes: list[_Change], *, force: bool = False) -> list[int]:
     """Make the changes together, and return the ids of the members."""
     try:
-        index, ids = ask(arguments, lambda client, timeout: client.change(changes, timeout, force), changes=True)
+        index, ids = call_cluster(
+            arguments, lambda client, timeout: client.change(changes, timeout, force), changes=True
+        )
     except CommandError as error:
         # The leader's message names the Python argument `force`; here the option is `--force`.
         raise CommandError(str(error).replace("; force makes", "; --force makes"), error.status) from error
@@ -380,7 +389,7 @@ def _change(arguments: argparse.Namespace, changes: list[_Change], *, force: boo
     return ids
 
 
-def _pair(text: str) -> tuple[str, str]:
+def _parse_key_value(text: str) -> tuple[str, str]:
     key, equals, value = text.partition("=")
     if not key or not equals:
         raise argparse.ArgumentTypeError(f"{text!r} is not KEY=VALUE")
@@ -394,8 +403,10 @@ def _transfer_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _transfer(arguments: argparse.Namespace) -> ExitStatus:
-    to = None if arguments.to is None else ids_of(arguments, [arguments.to])[0]
-    leader = ask(arguments, lambda client, timeout: client.transfer_leader(to, timeout, arguments.group), changes=True)
+    to = None if arguments.to is None else resolve_member_ids(arguments, [arguments.to])[0]
+    leader = call_cluster(
+        arguments, lambda client, timeout: client.transfer_leader(to, timeout, arguments.group), changes=True
+    )
     if to is not None and leader != to:
         raise CommandError(f"node {leader} leads, not node {to}: another hand-over came first", ExitStatus.REFUSED)
     what = "" if arguments.group is None else " group {1!r} of {0!r}".format(*arguments.group)
@@ -411,24 +422,24 @@ def _snapshot_arguments(parser: argparse.ArgumentParser) -> None:
 def _take_snapshot(arguments: argparse.Namespace) -> ExitStatus:
     def take(client: _core.AdminClient, timeout: float) -> tuple[int, int, list[tuple[str, AdminError]]]:
         index = client.snapshot(timeout, arguments.group)
-        groups = [] if arguments.group else _copies_on(client, timeout)
-        failures = list(filter(None, _of_groups(client, groups, timeout)))
+        groups = [] if arguments.group else _groups_with_copy(client, timeout)
+        failures = list(filter(None, _snapshot_groups(client, groups, timeout)))
         return index, len(groups) - len(failures), failures
 
-    index, groups, failures = ask(arguments, take, changes=True)
+    index, groups, failures = call_cluster(arguments, take, changes=True)
     text = f"a snapshot of entry {index} is on the node's disk"
     text += f", and those of {groups} group{'s' if groups > 1 else ''}" if groups else ""
     if failures:
         more = f", and of {len(failures) - 1} others" if len(failures) > 1 else ""
         name, error = failures[0]
-        raise CommandError(f"{text}; there is none of the group {name}: {error}{more}", status_of_admin(error))
+        raise CommandError(f"{text}; there is none of the group {name}: {error}{more}", exit_status_of_admin(error))
     if arguments.json:
         text = json.dumps({"index": index} | ({"groups": groups} if groups else {}))
     sys.stdout.write(f"{text}\n")
     return ExitStatus.OK
 
 
-def _copies_on(client: _core.AdminClient, timeout: float) -> list[tuple[str, str]]:
+def _groups_with_copy(client: _core.AdminClient, timeout: float) -> list[tuple[str, str]]:
     """Return the groups of which the node has a copy."""
     try:
         return [(kind, name) for _, kind, name, _, copy in client.groups("", "", timeout) if copy is not None]
@@ -438,7 +449,7 @@ def _copies_on(client: _core.AdminClient, timeout: float) -> list[tuple[str, str
         raise
 
 
-def _of_groups(
+def _snapshot_groups(
     client: _core.AdminClient, groups: list[tuple[str, str]], timeout: float
 ) -> Iterator[tuple[str, AdminError] | None]:
     """Have the node take a snapshot of each group. Yield None for a success, else the group's name and the error."""
@@ -470,31 +481,31 @@ def _groups_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=10)
 
 
-class _FoundGroups(NamedTuple):
+class _NodeGroups(NamedTuple):
     """The groups that one node knows."""
 
     node: int
     rows: list[GroupRow]
-    trouble: str | None = None
+    error: str | None = None
     """Why it did not answer."""
 
 
 def _show_groups(arguments: argparse.Namespace) -> ExitStatus:
-    def look(client: _core.AdminClient, timeout: float) -> tuple[_FoundGroups, Members]:
+    def query_first_node(client: _core.AdminClient, timeout: float) -> tuple[_NodeGroups, Members]:
         rows = client.groups(arguments.kind, arguments.name, timeout)
-        return _FoundGroups(cast("int", client.status(timeout)["id"]), rows), cast("Members", client.members(timeout))
+        return _NodeGroups(cast("int", client.status(timeout)["id"]), rows), cast("Members", client.members(timeout))
 
-    first, members = ask(arguments, look, changes=False)
+    first, members = call_cluster(arguments, query_first_node, changes=False)
     answers = [first]
     if any(copy is None for *_, copy in first.rows):
         others = [it for it in members["members"] if it["connected"] and it["id"] != first.node]
-        answers += _ask_others(others, connecting(arguments), arguments)
-    groups = sorted(_merged(answers), key=_KEYS[arguments.sort])
+        answers += _ask_others(others, admin_client_factory(arguments), arguments)
+    groups = sorted(_merge_groups(answers), key=_SORT_KEYS[arguments.sort])
     shown = groups[: arguments.limit]
-    troubles = [f"node {one.node} does not list its groups: {one.trouble}" for one in answers if one.trouble]
+    errors = [f"node {answer.node} does not list its groups: {answer.error}" for answer in answers if answer.error]
     if arguments.json:
-        found = {"groups": [dataclasses.asdict(it) for it in shown], "found": len(groups), "troubles": troubles}
-        lines = [json.dumps(found, indent=2)]
+        result = {"groups": [dataclasses.asdict(it) for it in shown], "found": len(groups), "troubles": errors}
+        lines = [json.dumps(result, indent=2)]
     else:
         lines = (
             columns(_table_of_groups(shown))
@@ -502,40 +513,40 @@ def _show_groups(arguments: argparse.Namespace) -> ExitStatus:
             else ["there is no such group" if arguments.kind or arguments.name else "there are no groups"]
         )
         lines += [f"and {len(groups) - len(shown)} more"] if len(shown) < len(groups) else []
-        lines += [printable(trouble) for trouble in troubles]
+        lines += [printable(error) for error in errors]
     sys.stdout.write("".join(f"{line}\n" for line in lines))
     return ExitStatus.OK
 
 
 def _ask_others(
     members: Sequence[Member], connect: Callable[[str], _core.AdminClient], arguments: argparse.Namespace
-) -> Iterator[_FoundGroups]:
+) -> Iterator[_NodeGroups]:
     """Ask all nodes at once, so that the timeouts of those that do not answer do not add up."""
     from concurrent.futures import ThreadPoolExecutor  # most commands do not need it
 
-    def ask_one(member: Member) -> _FoundGroups:
+    def ask_one(member: Member) -> _NodeGroups:
         try:
             client = connect(member["address"])
-            return _FoundGroups(member["id"], client.groups(arguments.kind, arguments.name, arguments.timeout))
+            return _NodeGroups(member["id"], client.groups(arguments.kind, arguments.name, arguments.timeout))
         except AdminError as error:
-            return _FoundGroups(member["id"], [], str(error))
+            return _NodeGroups(member["id"], [], str(error))
 
     with ThreadPoolExecutor(max(1, len(members))) as threads:
         yield from threads.map(ask_one, members)
 
 
-def _merged(answers: Sequence[_FoundGroups]) -> list[GroupInfo]:
+def _merge_groups(answers: Sequence[_NodeGroups]) -> list[GroupInfo]:
     """Return the groups of the first answer. Each has the figures from the first node that has a copy of it."""
-    found = {row[0]: group_info_from_core(row, answers[0].node) for row in answers[0].rows}
+    groups_by_id = {row[0]: group_info_from_core(row, answers[0].node) for row in answers[0].rows}
     for answer in answers[1:]:
         for row in answer.rows:
-            known = found.get(row[0])
+            known = groups_by_id.get(row[0])
             if known is not None and known.node is None:
-                found[row[0]] = group_info_from_core(row, answer.node)
-    return list(found.values())
+                groups_by_id[row[0]] = group_info_from_core(row, answer.node)
+    return list(groups_by_id.values())
 
 
-_KEYS: dict[str, Callable[[GroupInfo], tuple[object, ...]]] = {
+_SORT_KEYS: dict[str, Callable[[GroupInfo], tuple[object, ...]]] = {
     "name": lambda it: (it.kind, it.name),
     "size": lambda it: (-(it.size_bytes or 0), it.kind, it.name),
     "rate": lambda it: (-(it.commands_per_s or 0), it.kind, it.name),
@@ -548,7 +559,7 @@ def _table_of_groups(groups: Sequence[GroupInfo]) -> Iterator[tuple[object, ...]
     for it in groups:
         leader = "-" if it.leader is None else str(it.leader)
         members = ",".join(map(str, it.members))
-        size = "-" if it.size_bytes is None else of_bytes(it.size_bytes)
+        size = "-" if it.size_bytes is None else format_bytes(it.size_bytes)
         rate = "-" if it.commands_per_s is None else f"{it.commands_per_s:.1f}"
         state = f"has failed on node {it.node}: see its log, and restart it" if it.has_failed else ""
         yield (it.kind, it.name, leader, members, size, rate, *((state,) if has_failures else ()))

@@ -17,23 +17,23 @@ from typing import Any, Final, Literal, cast
 
 import aioraft
 from aioraft._config import is_loopback, parse_address
-from aioraft._errors import shown
+from aioraft._errors import safe_repr
 
-from ._command import CommandError, ExitStatus, Subcommand, need, node_id
+from ._command import CommandError, ExitStatus, Subcommand, node_id, require_modules
 
 __all__ = [
     "COMMANDS",
     "KEYS",
     "OBJECTS",
     "SECTIONS",
-    "VARIABLE",
+    "VARIABLE_PREFIX",
     "Http",
     "Log",
     "ServeSettings",
     "example",
-    "names_nodes",
+    "lists_members_or_seeds",
     "read_settings",
-    "with_names_of_the_file",
+    "with_toml_names",
 ]
 
 
@@ -50,12 +50,16 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.example:
         sys.stdout.write(example())
         return ExitStatus.OK
-    if arguments.config is None and arguments.id is None and not any(it.startswith(VARIABLE) for it in os.environ):
+    if (
+        arguments.config is None
+        and arguments.id is None
+        and not any(it.startswith(VARIABLE_PREFIX) for it in os.environ)
+    ):
         raise CommandError(
             "add --id 1, and start 2 and 3 in terminals of their own; or add a --config", ExitStatus.USAGE
         )
-    need("aiohttp", "msgspec")
-    from ._serve_node import run  # it imports both
+    require_modules("aiohttp", "msgspec")
+    from ._serve_node import run  # it imports aiohttp and msgspec
 
     run(arguments.config, id=arguments.id, name=arguments.name)
     return ExitStatus.OK
@@ -88,7 +92,7 @@ KEYS: Final = "keys"
 OBJECTS: Final = ("Counter", "Dict", "List", "Queue", "Set")
 """The classes of `aioraft.objects` that the section `objects` may name."""
 
-VARIABLE: Final = "AIORAFT_SERVE_"
+VARIABLE_PREFIX: Final = "AIORAFT_SERVE_"
 """The prefix of environment variables, before the section and the key."""
 
 
@@ -106,11 +110,11 @@ class Http:
 
         parse_address("http.listen", self.listen, least_port=0)
         if self.url is not None and not (isinstance(self.url, str) and origin(self.url)):
-            raise aioraft.ConfigError(f'http.url = {shown(self.url)}: it must be such as "https://node-1.example"')
+            raise aioraft.ConfigError(f'http.url = {safe_repr(self.url)}: it must be such as "https://node-1.example"')
         if self.token is not None and not (isinstance(self.token, str) and self.token.isascii() and self.token.strip()):
             raise aioraft.ConfigError("http.token must be a text in ASCII: a long one that cannot be guessed")
         if not isinstance(self.insecure, bool):
-            raise aioraft.ConfigError(f"http.insecure = {shown(self.insecure)}: it must be true or false")
+            raise aioraft.ConfigError(f"http.insecure = {safe_repr(self.insecure)}: it must be true or false")
         if not (self.insecure or self.token or self.is_local):
             raise aioraft.ConfigError(
                 f"http.listen = {self.listen!r}: other machines could read and change the keys there: listen on "
@@ -132,7 +136,7 @@ class Log:
 
     def __post_init__(self) -> None:
         if self.level not in ("debug", "info", "warning", "error"):
-            raise aioraft.ConfigError(f"log.level = {shown(self.level)}: it must be debug, info, warning or error")
+            raise aioraft.ConfigError(f"log.level = {safe_repr(self.level)}: it must be debug, info, warning or error")
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -146,7 +150,7 @@ class ServeSettings:
     """For the name of each object, one of `OBJECTS`."""
 
 
-def _fields(kind: type[Any]) -> tuple[str, ...]:
+def _field_names(kind: type[Any]) -> tuple[str, ...]:
     return tuple(field.name for field in dataclasses.fields(kind))
 
 
@@ -155,22 +159,24 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
         *("members", "id", "name", "seeds", "bootstrap_expect"),
         *("data_dir", "cluster", "listen", "advertise", "client_socket"),
     ),
-    "http": _fields(Http),
-    "log": _fields(Log),
-    "tls": _fields(aioraft.TLS),
-    "config": tuple(name for name in _fields(aioraft.Config) if name != "tls"),
+    "http": _field_names(Http),
+    "log": _field_names(Log),
+    "tls": _field_names(aioraft.TLS),
+    "config": tuple(name for name in _field_names(aioraft.Config) if name != "tls"),
 }
 """The keys that each section of the file may have. The section `objects` is left out: users choose its keys."""
 
-_ALL: Final = (*SECTIONS, "objects")
+_ALL_SECTIONS: Final = (*SECTIONS, "objects")
 
-_OF_KUBERNETES: Final = re.compile(r".*_(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_(TCP|UDP|SCTP)(_.+)?)?)")
+_KUBERNETES_VARIABLE: Final = re.compile(r".*_(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_(TCP|UDP|SCTP)(_.+)?)?)")
 """Kubernetes sets such variables in pods, for a Service whose name begins with "aioraft-serve". They are ignored."""
 
-_NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
+_OBJECT_NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
 """Names of objects, which are parts of URLs."""
 
-_OPTIONAL: Final = frozenset(field.name for field in dataclasses.fields(aioraft.Config) if "None" in str(field.type))
+_OPTIONAL_CONFIG_KEYS: Final = frozenset(
+    field.name for field in dataclasses.fields(aioraft.Config) if "None" in str(field.type)
+)
 """The keys of `Config` that may be None. TOML has no null, so `false` stands for None there."""
 
 
@@ -179,36 +185,36 @@ def example() -> str:
     return pathlib.Path(__file__).with_name("_serve_example.toml").read_text(encoding="utf-8")
 
 
-def names_nodes(environment: Mapping[str, str]) -> bool:
+def lists_members_or_seeds(environment: Mapping[str, str]) -> bool:
     """Whether environment variables list the members or the seeds. Then no settings file is needed."""
-    return any(f"{VARIABLE}NODE_{key}" in environment for key in ("MEMBERS", "SEEDS"))
+    return any(f"{VARIABLE_PREFIX}NODE_{key}" in environment for key in ("MEMBERS", "SEEDS"))
 
 
 def read_settings(
     text: str, *, id: int | None = None, name: str | None = None, environment: Mapping[str, str] | None = None
 ) -> ServeSettings:
     """Return the settings in the text of a file. The environment overrides them, and `id` and `name` override both."""
-    said = _parse(text)
-    for section, values in _variables(environment or {}).items():
-        said[section] = said[section] | values
-    node = said["node"]
+    sections = _parse(text)
+    for section, values in _parse_environment(environment or {}).items():
+        sections[section] = sections[section] | values
+    node = sections["node"]
     node |= {key: value for key, value in (("id", id), ("name", name)) if value is not None}
     if "data_dir" not in node:
         raise aioraft.ConfigError("[node] has no data_dir: name a directory for this node only")
     if "id" not in node and "name" not in node:
         raise aioraft.ConfigError("it does not say which node this is: add --id or --name, or one of them to [node]")
-    known = {key: node.get(key) for key in ("id", "name")}
-    found = {section: _fill(values, known) for section, values in said.items()}
+    placeholders = {key: node.get(key) for key in ("id", "name")}
+    filled = {section: _fill_placeholders(values, placeholders) for section, values in sections.items()}
     return ServeSettings(
-        node=_node(found["node"]),
-        config=_config(found["config"], found["tls"]),
-        http=_http(found["http"]),
-        log=Log(**found["log"]),
-        objects=_objects(found["objects"]),
+        node=_node_arguments(filled["node"]),
+        config=_make_config(filled["config"], filled["tls"]),
+        http=_make_http(filled["http"]),
+        log=Log(**filled["log"]),
+        objects=_check_objects(filled["objects"]),
     )
 
 
-def with_names_of_the_file(error: Exception | str) -> str:
+def with_toml_names(error: Exception | str) -> str:
     """Return the text of an error or warning, with the Python names of settings replaced by their names in the TOML
     file.
     """
@@ -230,38 +236,48 @@ def with_names_of_the_file(error: Exception | str) -> str:
 def _parse(text: str) -> dict[str, dict[str, Any]]:
     """Return the settings of each section. The error for an unknown name suggests a similar, known one."""
     try:
-        found = tomllib.loads(text)
+        document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         raise aioraft.ConfigError(f"it is not TOML: {error}") from error
-    for section, values in found.items():
-        if section not in _ALL:
-            raise aioraft.ConfigError(f"there is no section [{section}]: {_nearest(section, _ALL)}")
+    for section, values in document.items():
+        if section not in _ALL_SECTIONS:
+            raise aioraft.ConfigError(f"there is no section [{section}]: {_suggestion(section, _ALL_SECTIONS)}")
         if not isinstance(values, dict):
             raise aioraft.ConfigError(f"{section} is a section: write [{section}], and its keys below")
         for key in cast("dict[str, Any]", values):
             if section in SECTIONS and key not in SECTIONS[section]:
-                right = next((other for other in SECTIONS if key in SECTIONS[other]), None)
-                hint = _nearest(key, SECTIONS[section]) if right is None else f"it belongs in [{right}]"
+                correct_section = next((other for other in SECTIONS if key in SECTIONS[other]), None)
+                hint = (
+                    _suggestion(key, SECTIONS[section])
+                    if correct_section is None
+                    else f"it belongs in [{correct_section}]"
+                )
                 raise aioraft.ConfigError(f"[{section}] has no key {key}: {hint}")
-    return {section: found.get(section, {}) for section in _ALL}
+    return {section: document.get(section, {}) for section in _ALL_SECTIONS}
 
 
-def _variables(environment: Mapping[str, str]) -> dict[str, dict[str, Any]]:
+def _parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any]]:
     """Return the settings from the environment, by section as in `_parse`. Raises `ConfigError` for unknown
     variables.
     """
-    found: dict[str, dict[str, Any]] = {}
+    sections: dict[str, dict[str, Any]] = {}
     for variable, text in environment.items():
-        section, _, key = variable.removeprefix(VARIABLE).lower().partition("_")
-        if not variable.startswith(VARIABLE) or _OF_KUBERNETES.fullmatch(variable):
+        section, _, key = variable.removeprefix(VARIABLE_PREFIX).lower().partition("_")
+        if not variable.startswith(VARIABLE_PREFIX) or _KUBERNETES_VARIABLE.fullmatch(variable):
             continue
-        if section not in _ALL or not key or (section in SECTIONS and key not in SECTIONS[section]):
-            known = [f"{VARIABLE}{one}_{key}".upper() for one, keys in SECTIONS.items() for key in keys]
+        if section not in _ALL_SECTIONS or not key or (section in SECTIONS and key not in SECTIONS[section]):
+            known = [
+                f"{VARIABLE_PREFIX}{section_name}_{key}".upper()
+                for section_name, keys in SECTIONS.items()
+                for key in keys
+            ]
             near = difflib.get_close_matches(variable, known, 1, 0.85)
-            hint = f"did you mean {near[0]}?" if near else f"it must be {VARIABLE}, a section and a key of the file"
+            hint = (
+                f"did you mean {near[0]}?" if near else f"it must be {VARIABLE_PREFIX}, a section and a key of the file"
+            )
             raise aioraft.ConfigError(f"the environment has {variable}: {hint}")
-        found.setdefault(section, {})[key] = _read_variable(section, key, text)
-    return found
+        sections.setdefault(section, {})[key] = _read_variable(section, key, text)
+    return sections
 
 
 def _read_variable(section: str, key: str, text: str) -> Any:
@@ -278,29 +294,29 @@ def _read_variable(section: str, key: str, text: str) -> Any:
         try:
             return tomllib.loads(f"value = {text.lower() if is_flag else text}")["value"]
         except tomllib.TOMLDecodeError:
-            pass  # it is a string; if it should be something else, the check of its key says so
+            pass  # keep it as a string: if the key needs another type, its own check reports that
     return text
 
 
-def _nearest(word: str, known: Iterable[str]) -> str:
+def _suggestion(word: str, known: Iterable[str]) -> str:
     near = difflib.get_close_matches(word, known, 1)
     return f"did you mean {near[0]}?" if near else f"there are {', '.join(known)}"
 
 
-def _fill(section: dict[str, Any], known: Mapping[str, object]) -> dict[str, Any]:
+def _fill_placeholders(section: dict[str, Any], placeholders: Mapping[str, object]) -> dict[str, Any]:
     """Replace `{id}` and `{name}` in the strings of a section by the node's id and name."""
     filled = dict(section)
     for key, value in section.items():
-        for name, filling in known.items():
+        for name, replacement in placeholders.items():
             if isinstance(value, str) and f"{{{name}}}" in value:
-                if filling is None:
-                    text = f"{key} = {shown(value)}" if key != "token" else key
+                if replacement is None:
+                    text = f"{key} = {safe_repr(value)}" if key != "token" else key
                     raise aioraft.ConfigError(f"{text} has a {{{name}}}, and this node has no {name}")
-                filled[key] = filled[key].replace(f"{{{name}}}", str(filling))
+                filled[key] = filled[key].replace(f"{{{name}}}", str(replacement))
     return filled
 
 
-def _node(node: dict[str, Any]) -> dict[str, Any]:
+def _node_arguments(node: dict[str, Any]) -> dict[str, Any]:
     members = node.get("members")
     if isinstance(members, dict):  # TOML keys are strings, but ids are numbers
         by_text = cast("dict[str, Any]", members)
@@ -308,29 +324,29 @@ def _node(node: dict[str, Any]) -> dict[str, Any]:
     return node
 
 
-def _http(http: dict[str, Any]) -> Http:
+def _make_http(http: dict[str, Any]) -> Http:
     if isinstance(http.get("token"), str):
-        from aioraft._web._admin import sendable  # `aioraft --help` does not need it
+        from aioraft._web._admin import strip_token  # `aioraft --help` does not need it
 
-        http["token"] = sendable("http.token", http["token"])
+        http["token"] = strip_token("http.token", http["token"])
     return Http(**http)
 
 
-def _objects(objects: dict[str, Any]) -> dict[str, str]:
+def _check_objects(objects: dict[str, Any]) -> dict[str, str]:
     for name, kind in objects.items():
         if name == KEYS:
             raise aioraft.ConfigError(f"objects.{KEYS} is there always, as a dictionary of texts: choose another name")
-        if not _NAME.fullmatch(name):
-            raise aioraft.ConfigError(f"objects has the name {shown(name)}: use letters, digits, '-' and '_'")
+        if not _OBJECT_NAME.fullmatch(name):
+            raise aioraft.ConfigError(f"objects has the name {safe_repr(name)}: use letters, digits, '-' and '_'")
         if kind not in OBJECTS:
-            raise aioraft.ConfigError(f"objects.{name} = {shown(kind)}: {_nearest(str(kind), OBJECTS)}")
+            raise aioraft.ConfigError(f"objects.{name} = {safe_repr(kind)}: {_suggestion(str(kind), OBJECTS)}")
     return objects
 
 
-def _config(config: dict[str, Any], tls: dict[str, Any]) -> aioraft.Config:
+def _make_config(config: dict[str, Any], tls: dict[str, Any]) -> aioraft.Config:
     if tls and "ca" not in tls:
         raise aioraft.ConfigError("[tls] has no ca: name the file with the certificates of the CA")
     given: dict[str, Any] = {
-        key: None if value is False and key in _OPTIONAL else value for key, value in config.items()
+        key: None if value is False and key in _OPTIONAL_CONFIG_KEYS else value for key, value in config.items()
     }
     return aioraft.Config(**given, tls=aioraft.TLS(**tls) if tls else None)

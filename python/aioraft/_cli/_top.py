@@ -18,7 +18,16 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias, cast
 from aioraft._admin import AdminError
 from aioraft._core import AdminClient
 
-from ._command import CommandError, ExitStatus, Subcommand, add_node_arguments, columns, connecting, need, printable
+from ._command import (
+    CommandError,
+    ExitStatus,
+    Subcommand,
+    add_node_arguments,
+    admin_client_factory,
+    columns,
+    printable,
+    require_modules,
+)
 from ._members import role_of
 
 if TYPE_CHECKING:
@@ -36,8 +45,10 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
-    need("rich")
-    return show(Watches(connecting(arguments), arguments.nodes, timeout_s=arguments.timeout), once=arguments.once)
+    require_modules("rich")
+    return show(
+        Poller(admin_client_factory(arguments), arguments.nodes, timeout_s=arguments.timeout), once=arguments.once
+    )
 
 
 _TOP = Subcommand(
@@ -60,7 +71,7 @@ COMMANDS = (_TOP,)
 # Polling all nodes, and combining their answers
 
 INTERVAL_S: Final = 1.0
-_TURNED_AWAY_PAUSE_S: Final = 30.0
+_REFUSED_PAUSE_S: Final = 30.0
 """The pause after a node has refused commands from this machine. It is long, because the node logs each attempt."""
 
 
@@ -75,39 +86,39 @@ class NodeAnswer:
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class Watched:
-    """What is known of a node by now."""
+class PolledNode:
+    """The result of polling one node so far."""
 
     address: str
-    """The address at which it is asked."""
+    """The address that is polled."""
     answers: tuple[NodeAnswer, ...] = ()
-    """Its last two answers, if it was not restarted between them. Rates are computed from both."""
+    """Its last two answers, from which rates are computed. Only the last one if the node restarted between them."""
     trouble: str | None = None
     """Why it did not answer the last time: one sentence."""
-    is_turned_away: bool = False
+    refuses_commands: bool = False
     """Whether it runs, but refuses commands from this machine."""
 
 
-class Watches:
+class Poller:
     """Polls the nodes that the user has named, and the other members that these nodes report."""
 
     def __init__(self, connect: Callable[[str], AdminClient], addresses: Iterable[str], *, timeout_s: float) -> None:
         """`connect` returns a client for the node at an address."""
         self._connect = connect
         self._timeout_s = timeout_s
-        self._found: dict[str, Watched] = {}
-        self._news = threading.Event()
+        self._nodes: dict[str, PolledNode] = {}
+        self._updated = threading.Event()
         self._add(addresses)
 
-    def found(self) -> list[Watched]:
+    def nodes(self) -> list[PolledNode]:
         """Return what is known of all nodes. Members that they name are polled from now on."""
-        found = list(self._found.values())
-        answering = {node.answers[-1].status["id"] for node in found if node.answers and node.trouble is None}
-        for node in found:
+        nodes = list(self._nodes.values())
+        answering = {node.answers[-1].status["id"] for node in nodes if node.answers and node.trouble is None}
+        for node in nodes:
             if node.answers:
                 members = node.answers[-1].members["members"]
                 self._add(it["address"] for it in members if it["id"] not in answering and it["address"])
-        return list(self._found.values())
+        return list(self._nodes.values())
 
     def wait(self, *, all_twice: bool) -> None:
         """Wait until one node has answered. With `all_twice`, wait until all have answered twice, which gives rates.
@@ -116,52 +127,52 @@ class Watches:
         """
         wanted = 2 if all_twice else 1
         while True:
-            self._news.clear()
-            answered = [len(node.answers) >= wanted for node in self.found() if node.trouble is None]
+            self._updated.clear()
+            answered = [len(node.answers) >= wanted for node in self.nodes() if node.trouble is None]
             if not answered or (all if all_twice else any)(answered):
                 return
-            self._news.wait()
+            self._updated.wait()
 
     def _add(self, addresses: Iterable[str]) -> None:
         for address in addresses:
-            if address not in self._found:
-                self._found[address] = Watched(address)
-                threading.Thread(target=self._watch, args=(address,), name="aioraft-top", daemon=True).start()
+            if address not in self._nodes:
+                self._nodes[address] = PolledNode(address)
+                threading.Thread(target=self._poll_forever, args=(address,), name="aioraft-top", daemon=True).start()
 
-    def _watch(self, address: str) -> None:
+    def _poll_forever(self, address: str) -> None:
         client = self._connect(address)
         while True:
-            node = self._found[address] = self._poll(client, self._found[address])
-            self._news.set()
-            time.sleep(_TURNED_AWAY_PAUSE_S if node.is_turned_away else INTERVAL_S)
+            node = self._nodes[address] = self._poll(client, self._nodes[address])
+            self._updated.set()
+            time.sleep(_REFUSED_PAUSE_S if node.refuses_commands else INTERVAL_S)
 
-    def _poll(self, client: AdminClient, before: Watched) -> Watched:
+    def _poll(self, client: AdminClient, previous: PolledNode) -> PolledNode:
         at = time.monotonic()
         try:
             status = cast("NodeStatus", client.status(self._timeout_s))
             members = cast("Members", client.members(self._timeout_s))
         except AdminError as error:
-            return dataclasses.replace(before, trouble=str(error), is_turned_away=error.kind == "turned-away")
-        earlier = tuple(answer for answer in before.answers[-1:] if answer.status["boot"] == status["boot"])
-        return Watched(before.address, (*earlier, NodeAnswer(at, status, members)))
+            return dataclasses.replace(previous, trouble=str(error), refuses_commands=error.kind == "turned-away")
+        earlier = tuple(answer for answer in previous.answers[-1:] if answer.status["boot"] == status["boot"])
+        return PolledNode(previous.address, (*earlier, NodeAnswer(at, status, members)))
 
 
-Mood: TypeAlias = Literal["good", "fair", "bad"]
+Severity: TypeAlias = Literal["good", "fair", "bad"]
 
 _SILENT_S: Final = 3.0
 """A node whose last answer is older than this counts as silent, even while a call to it is in progress."""
-_BEHIND: Final = 1000
+_LAG_MAX: Final = 1000
 """How many entries a node may lack before it is shown as behind: under load, the newest ones are still on their way."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Row:
-    """One node. None means that a value is not known."""
+    """The table row of one node. None means that a value is not known."""
 
     id: int | None
     """None until a node has reported the id of the node at this address."""
     address: str
-    runs: bool = True
+    is_running: bool = True
     """Whether the node answers. If it has never answered: whether another node is connected to it."""
     role: str = ""
     term: int | None = None
@@ -172,7 +183,7 @@ class Row:
     fsync_ms: float | None = None
     health: str
     """A word or two."""
-    mood: Mood
+    severity: Severity
     trouble: str | None = None
     """The reason for `health`: one sentence."""
 
@@ -216,27 +227,27 @@ class History:
                 self.leaders.append((*leads, time.strftime("%H:%M:%S")))
 
 
-def overview(found: Sequence[Watched], now: float) -> Overview:
+def overview(nodes: Sequence[PolledNode], now: float) -> Overview:
     """Combine the answers that the nodes have given until `now`."""
-    alive = {node.answers[-1].status["id"]: node for node in found if _is_alive(node, now)}
+    alive = {node.answers[-1].status["id"]: node for node in nodes if _is_alive(node, now)}
     if not alive:
-        return Overview(trouble="no node answers", rows=tuple(_silent(node, now) for node in found))
-    best = max(alive.values(), key=_authority)
-    members = {it["id"]: it for it in best.answers[-1].members["members"]}
-    rows = [_row(it, alive.get(number), found, best.answers[-1], now) for number, it in members.items()]
+        return Overview(trouble="no node answers", rows=tuple(_silent_row(node, now) for node in nodes))
+    most_current = max(alive.values(), key=_recency)
+    members = {it["id"]: it for it in most_current.answers[-1].members["members"]}
+    rows = [_row(it, alive.get(number), nodes, most_current.answers[-1], now) for number, it in members.items()]
     known = {it["address"] for it in members.values()} | {node.address for node in alive.values()}
-    rows += [_silent(node, now) for node in found if node.address not in known and not node.answers]
+    rows += [_silent_row(node, now) for node in nodes if node.address not in known and not node.answers]
     voters = {number for number, it in members.items() if it["votes"]}
-    running = sum(row.runs for row in rows if row.id in voters)
-    status = best.answers[-1].status
+    running = sum(row.is_running for row in rows if row.id in voters)
+    status = most_current.answers[-1].status
     return Overview(
         name=status["cluster"],
         leader=status["leader"],
         term=status["term"],
         voters=len(voters),
         running=running,
-        commits_per_s=_commits_per_s(best.answers),
-        trouble=_trouble(status, running, len(voters)),
+        commits_per_s=_commits_per_s(most_current.answers),
+        trouble=_why_no_leader(status, running, len(voters)),
         groups=status["groups"]["known"] if status["groups"] else 0,
         groups_leaderless=status["groups"]["leaderless"] if status["groups"] else 0,
         groups_failed={number: failed for number, node in alive.items() if (failed := _failed_groups(node))},
@@ -244,16 +255,16 @@ def overview(found: Sequence[Watched], now: float) -> Overview:
     )
 
 
-def _is_alive(node: Watched, now: float) -> bool:
+def _is_alive(node: PolledNode, now: float) -> bool:
     return bool(node.answers) and node.trouble is None and now - node.answers[-1].at < _SILENT_S
 
 
-def _failed_groups(node: Watched) -> int:
+def _failed_groups(node: PolledNode) -> int:
     counts = node.answers[-1].status["groups"]  # None from an older version
     return counts["failed"] if counts else 0
 
 
-def _authority(node: Watched) -> tuple[int, bool, int]:
+def _recency(node: PolledNode) -> tuple[int, bool, int]:
     """Return a sort key that is greatest for the most current node: the leader of the newest term."""
     status = node.answers[-1].status
     return status["term"], status["role"] == "leader", status["commit"]
@@ -266,7 +277,7 @@ def _commits_per_s(answers: Sequence[NodeAnswer]) -> float | None:
     return (later.status["commit"] - earlier.status["commit"]) / (later.at - earlier.at)
 
 
-def _trouble(status: NodeStatus, running: int, voters: int) -> str | None:
+def _why_no_leader(status: NodeStatus, running: int, voters: int) -> str | None:
     if status["leader"] is not None:
         return None
     needed = voters // 2 + 1
@@ -276,18 +287,20 @@ def _trouble(status: NodeStatus, running: int, voters: int) -> str | None:
     return f"there is no leader: {status['trouble'] or 'one is being elected'}"
 
 
-def _row(member: Member, node: Watched | None, found: Sequence[Watched], best: NodeAnswer, now: float) -> Row:
+def _row(
+    member: Member, node: PolledNode | None, nodes: Sequence[PolledNode], most_current: NodeAnswer, now: float
+) -> Row:
     if node is None:
-        return _silent_member(member, found, best, now)
+        return _silent_member_row(member, nodes, most_current, now)
     status = node.answers[-1].status
     # The nodes are asked at different moments, so an index of one cannot be compared with an index of another.
-    lag = max(_missing(status["id"], best.status) or 0, status["commit"] - status["python_applied"])
+    lag = max(_missing_entries(status["id"], most_current.status) or 0, status["commit"] - status["python_applied"])
     health: str = "ok"
-    mood: Mood = "good"
+    severity: Severity = "good"
     if status["leader"] is None:
-        health, mood = "no leader", "bad"
-    elif lag > _BEHIND:
-        health, mood = "behind", "fair"
+        health, severity = "no leader", "bad"
+    elif lag > _LAG_MAX:
+        health, severity = "behind", "fair"
     return Row(
         id=status["id"],
         address=status["address"],
@@ -298,47 +311,47 @@ def _row(member: Member, node: Watched | None, found: Sequence[Watched], best: N
         lag=lag,
         fsync_ms=status["fsync_last_ns"] / 1e6 if status["fsyncs"] else None,
         health=health,
-        mood=mood,
+        severity=severity,
     )
 
 
-def _silent_member(member: Member, found: Sequence[Watched], best: NodeAnswer, now: float) -> Row:
+def _silent_member_row(member: Member, nodes: Sequence[PolledNode], most_current: NodeAnswer, now: float) -> Row:
     """Return the row of a member that does not answer, from what the other nodes report about it."""
-    asked = next((node for node in found if _is_of(member, node)), None)
-    if not member["connected"] or (asked is not None and asked.answers):  # a suspended process stays connected
-        silent = Watched(member["address"]) if asked is None else asked
-        return dataclasses.replace(_silent(silent, now), id=member["id"])
+    polled = next((node for node in nodes if _is_same_node(member, node)), None)
+    if not member["connected"] or (polled is not None and polled.answers):  # a suspended process stays connected
+        silent = PolledNode(member["address"]) if polled is None else polled
+        return dataclasses.replace(_silent_row(silent, now), id=member["id"])
     return Row(
         id=member["id"],
         address=member["address"],
-        role=role_of(member, best.members),
-        lag=_missing(member["id"], best.status),
+        role=role_of(member, most_current.members),
+        lag=_missing_entries(member["id"], most_current.status),
         health="connected",
-        mood="fair",
-        trouble=None if asked is None else asked.trouble,
+        severity="fair",
+        trouble=None if polled is None else polled.trouble,
     )
 
 
-def _silent(node: Watched, now: float) -> Row:
+def _silent_row(node: PolledNode, now: float) -> Row:
     if not node.answers:
         health = "no answer yet" if node.trouble is None else "no answer"
-        return Row(id=None, address=node.address, runs=False, health=health, mood="bad", trouble=node.trouble)
+        return Row(id=None, address=node.address, is_running=False, health=health, severity="bad", trouble=node.trouble)
     last = node.answers[-1]
     return Row(
         id=last.status["id"],
         address=node.address,
-        runs=False,
+        is_running=False,
         health=f"gone {now - last.at:.0f} s",
-        mood="bad",
+        severity="bad",
         trouble=node.trouble or f"{node.address} does not answer: is its process stopped, or its machine gone?",
     )
 
 
-def _is_of(member: Member, node: Watched) -> bool:
+def _is_same_node(member: Member, node: PolledNode) -> bool:
     return node.answers[-1].status["id"] == member["id"] if node.answers else node.address == member["address"]
 
 
-def _missing(number: int, leader: NodeStatus) -> int | None:
+def _missing_entries(number: int, leader: NodeStatus) -> int | None:
     """Return how many entries of the leader's log are not known to be on the disk of a node."""
     matched = next((peer["matched"] for peer in leader["peers"] if peer["id"] == number), None)
     return None if matched is None else max(0, leader["last_index"] - matched)
@@ -346,16 +359,17 @@ def _missing(number: int, leader: NodeStatus) -> int | None:
 
 # The screen: it fits into a terminal of any width, and is shown until the user quits
 
-_STYLES: Final[dict[Mood, str]] = {"good": "", "fair": "yellow", "bad": "bold red"}
+_STYLES: Final[dict[Severity, str]] = {"good": "", "fair": "yellow", "bad": "bold red"}
 _BARS: Final = "▁▂▃▄▅▆▇█"
 _TITLES: Final = ("node", "role", "term", "commit", "applied", "lag", "fsync", "health")
 _LEFT_OUT_FIRST: Final = ("fsync", "commit", "term", "applied", "lag")
 """Columns that are left out, in this order, if there is no room for all."""
-_ENDS: Final = ("q", "\x1b", "\x03", "")
-"""Keys that end the program. Ctrl-C is one, so that the terminal is restored. "" is read when the terminal is gone."""
+_QUIT_KEYS: Final = ("q", "\x1b", "\x03", "")
+"""Keys that end the program. Ctrl-C is read as a key, so that the terminal's mode is restored at the exit. A read
+returns "" when the terminal is closed."""
 
 
-def show(watches: Watches, *, once: bool) -> ExitStatus:
+def show(poller: Poller, *, once: bool) -> ExitStatus:
     """Show the nodes until the user quits. With `once`, or without a terminal, print them once.
 
     Raises CommandError if no node answers at the start.
@@ -365,49 +379,49 @@ def show(watches: Watches, *, once: bool) -> ExitStatus:
 
     console = Console(highlight=False)
     once = once or not console.is_terminal or console.is_dumb_terminal or not sys.stdin.isatty()
-    watches.wait(all_twice=once)  # twice for rates, or once to show something soon
+    poller.wait(all_twice=once)  # twice for rates, or once to show something soon
     history = History()
-    cluster = _look(watches, history)
+    cluster = _refresh(poller, history)
     if not cluster.voters:
-        raise CommandError("; ".join(map(_why, cluster.rows)), ExitStatus.UNREACHABLE)
+        raise CommandError("; ".join(map(_why_silent, cluster.rows)), ExitStatus.UNREACHABLE)
     if once:
         width = console.width if console.is_terminal else sys.maxsize
         console.print(screen(cluster, history, width), soft_wrap=not console.is_terminal)
         return ExitStatus.OK if cluster.trouble is None else ExitStatus.PROBLEM_FOUND
-    with _single_keys(), Live(console=console, screen=True, auto_refresh=False) as live:
+    with _unbuffered_keys(), Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
             live.update(screen(cluster, history, console.width), refresh=True)
-            if select.select([sys.stdin], [], [], INTERVAL_S)[0] and _read_key() in _ENDS:
+            if select.select([sys.stdin], [], [], INTERVAL_S)[0] and _read_key() in _QUIT_KEYS:
                 return ExitStatus.OK
-            cluster = _look(watches, history)
+            cluster = _refresh(poller, history)
 
 
-def _look(watches: Watches, history: History) -> Overview:
-    cluster = overview(watches.found(), time.monotonic())
+def _refresh(poller: Poller, history: History) -> Overview:
+    cluster = overview(poller.nodes(), time.monotonic())
     history.add(cluster)
     return cluster
 
 
-def _why(row: Row) -> str:
+def _why_silent(row: Row) -> str:
     """Return why a node does not answer. The node's own messages lack its address."""
     trouble = row.trouble or "it does not answer"
     return trouble if row.address in trouble else f"{row.address}: {trouble}"
 
 
 @contextlib.contextmanager
-def _single_keys() -> Generator[None]:
+def _unbuffered_keys() -> Generator[None]:
     """Let the program read each key at once. Restore the terminal at the end, also when a signal ends the process."""
     import termios  # most commands do not need it
 
-    before, changed = termios.tcgetattr(sys.stdin), termios.tcgetattr(sys.stdin)
-    changed[3] &= ~(termios.ICANON | termios.ECHO | termios.ISIG)
+    saved_mode, raw_mode = termios.tcgetattr(sys.stdin), termios.tcgetattr(sys.stdin)
+    raw_mode[3] &= ~(termios.ICANON | termios.ECHO | termios.ISIG)
     numbers = (signal.SIGINT, signal.SIGTERM)
     previous = [signal.signal(it, lambda number, _: sys.exit(128 + number)) for it in numbers]
     try:
-        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, changed)
+        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, raw_mode)
         yield
     finally:
-        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, before)
+        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, saved_mode)
         for number, handler in zip(numbers, previous, strict=True):
             signal.signal(number, handler)
 
@@ -430,7 +444,7 @@ def _lines(cluster: Overview, history: History, width: int) -> Iterator[Text]:
         yield Text(printable(cluster.trouble), style=_STYLES["bad"])
     if cluster.commits_per_s is not None:
         rate = f"{cluster.commits_per_s:.0f} commits/s  "
-        yield Text(rate + _bars(list(history.rates)[-max(1, width - len(rate)) :]))
+        yield Text(rate + _sparkline(list(history.rates)[-max(1, width - len(rate)) :]))
     if cluster.groups:
         yield Text(f"groups: {cluster.groups} (`aioraft groups` lists them)")
     if cluster.groups_leaderless:
@@ -442,12 +456,12 @@ def _lines(cluster: Overview, history: History, width: int) -> Iterator[Text]:
     titles, *lines = _table(cluster.rows, width)
     yield Text(titles, style="dim")
     for row, line in zip(cluster.rows, lines, strict=True):
-        yield Text(line, style=_STYLES[row.mood])
+        yield Text(line, style=_STYLES[row.severity])
     yield Text()
     for row in cluster.rows:
         if row.trouble is not None:
             who = row.address if row.id is None else f"node {row.id}"
-            yield Text(f"{who}: {printable(row.trouble)}", style=_STYLES[row.mood])
+            yield Text(f"{who}: {printable(row.trouble)}", style=_STYLES[row.severity])
     if len(history.leaders) > 1:  # it is not known when the first one began to lead
         yield Text("leaders: " + ", ".join(f"node {it} from {at}" for it, _, at in reversed(history.leaders)))
 
@@ -461,8 +475,8 @@ def _headline(cluster: Overview) -> str:
 
 def _table(rows: Sequence[Row], width: int, left_out: int = 0) -> list[str]:
     """Return a line with the titles, and one for each row, with as many columns as there is room for."""
-    kept = [place for place, title in enumerate(_TITLES) if title not in _LEFT_OUT_FIRST[:left_out]]
-    lines = columns([cells[place] for place in kept] for cells in (_TITLES, *map(_cells, rows)))
+    kept = [column for column, title in enumerate(_TITLES) if title not in _LEFT_OUT_FIRST[:left_out]]
+    lines = columns([cells[column] for column in kept] for cells in (_TITLES, *map(_cells, rows)))
     if max(map(len, lines)) <= width or left_out == len(_LEFT_OUT_FIRST):
         return lines
     return _table(rows, width, left_out + 1)
@@ -474,6 +488,6 @@ def _cells(row: Row) -> tuple[object, ...]:
     return ("?" if row.id is None else row.id, row.role, *numbers, fsync, row.health)
 
 
-def _bars(rates: Sequence[float]) -> str:
-    most = max(rates, default=0.0)
-    return "".join(_BARS[round(rate / most * (len(_BARS) - 1))] if most else _BARS[0] for rate in rates)
+def _sparkline(rates: Sequence[float]) -> str:
+    max_rate = max(rates, default=0.0)
+    return "".join(_BARS[round(rate / max_rate * (len(_BARS) - 1))] if max_rate else _BARS[0] for rate in rates)

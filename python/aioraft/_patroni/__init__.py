@@ -16,21 +16,21 @@ __all__ = ["patroni", "patroni_raft_controller", "patronictl"]
 
 
 def patroni() -> Any:
-    return _module("patroni.__main__").main()
+    return _import_patched("patroni.__main__").main()
 
 
 def patronictl() -> Any:
-    return _module("patroni.ctl").ctl()
+    return _import_patched("patroni.ctl").ctl()
 
 
 def patroni_raft_controller() -> None:
     """Run a node of the Raft cluster without PostgreSQL: a third voter for two machines with PostgreSQL."""
-    daemon = _module("patroni.daemon")
+    daemon = _import_patched("patroni.daemon")
     options = daemon.get_base_arg_parser().parse_args()
     daemon.abstract_main(importlib.import_module(".raft", __package__).Controller, options.configfile)
 
 
-def _module(name: str) -> Any:
+def _import_patched(name: str) -> Any:
     """Import a module of Patroni, and replace Patroni's own store for the section `raft:` by this package's."""
     try:
         module = importlib.import_module(name)

@@ -1,10 +1,10 @@
 """This machine's node of the Raft cluster for Patroni: its replicated `Keys`, its `Settings`, its program, and
-`Companion`, which runs the program.
+`NodeSupervisor`, which runs the program.
 
 The program is this module, in a process of its own: a node whose disk was full, or failed, can continue only in a new
-process, and Patroni must not restart for that, since it would stop PostgreSQL. `Companion` is in Patroni's process, and
-restarts the node's process when it ends. The node's process reads its settings from standard input, and ends when that
-pipe is closed.
+process, and Patroni must not restart for that, since it would stop PostgreSQL. `NodeSupervisor` is in Patroni's
+process, and restarts the node's process when it ends. The node's process reads its settings from standard input, and
+ends when that pipe is closed.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ from ..objects import Dict, Table, command
 __all__ = [
     "CLUSTER",
     "OBJECT",
-    "Companion",
     "Key",
     "Keys",
+    "NodeSupervisor",
     "Settings",
 ]
 
@@ -51,7 +51,7 @@ class Key(NamedTuple):
 
     value: str
     version: int
-    """The index of the log entry that wrote it. No two writes have the same one."""
+    """The index of the log entry that wrote it. No two writes have the same version."""
 
 
 class Keys(Dict[Key]):
@@ -184,31 +184,31 @@ class Settings:
         return self.ca is None and self.password is None and host != "localhost" and not is_loopback(host)
 
 
-_REST_S: Final = 1.0
-"""The pause between the end of a process and the start of the next."""
-_END_S: Final = 10.0
+_RESTART_DELAY_S: Final = 1.0
+"""The pause before the node's process is started again."""
+_CLOSE_TIMEOUT_S: Final = 10.0
 """How long a node may take to close. If it leads, it first transfers leadership."""
 
 
-class Companion:
+class NodeSupervisor:
     """Runs the node's process for as long as this process lives. The node's process ends when the pipe between the
     two is closed, which also happens if this process is killed.
     """
 
     def __init__(self, settings: Settings) -> None:
         self._settings = json.dumps(dataclasses.asdict(settings)).encode() + b"\n"
-        self._ending = threading.Event()
+        self._closing = threading.Event()
         self._process: subprocess.Popen[bytes] | None = None
-        self._keeping = threading.Thread(target=self._keep, name="aioraft-node", daemon=True)
-        self._keeping.start()
+        self._supervisor = threading.Thread(target=self._supervise, name="aioraft-node", daemon=True)
+        self._supervisor.start()
 
     def close(self) -> None:
-        self._ending.set()
-        self._end_pipe()
-        self._keeping.join(_END_S)
+        self._closing.set()
+        self._close_pipe()
+        self._supervisor.join(_CLOSE_TIMEOUT_S)
 
-    def _keep(self) -> None:
-        while not self._ending.is_set():
+    def _supervise(self) -> None:
+        while not self._closing.is_set():
             # The node runs in a separate session, so that Ctrl-C in a terminal reaches only Patroni. Patroni still
             # needs the node while it shuts down.
             try:
@@ -220,19 +220,19 @@ class Companion:
                 )
             except OSError as error:  # for example a lack of memory, which may be temporary
                 _log.warning("the process of the Raft node cannot start; trying again: %s", error)
-                self._ending.wait(_REST_S)
+                self._closing.wait(_RESTART_DELAY_S)
                 continue
             with contextlib.suppress(OSError, ValueError):  # the process has ended already, or `close` was faster
                 typing.cast(IO[bytes], self._process.stdin).write(self._settings)
-            if self._ending.is_set():  # `close` may have closed only the previous process's pipe
-                self._end_pipe()
+            if self._closing.is_set():  # `close` may have closed only the previous process's pipe
+                self._close_pipe()
             status = self._process.wait()
-            self._end_pipe()
-            if not self._ending.is_set():
+            self._close_pipe()
+            if not self._closing.is_set():
                 _log.warning("the process of the Raft node has ended with status %d, and is started again", status)
-                self._ending.wait(_REST_S)
+                self._closing.wait(_RESTART_DELAY_S)
 
-    def _end_pipe(self) -> None:
+    def _close_pipe(self) -> None:
         if self._process is not None and self._process.stdin is not None:
             self._process.stdin.close()
 
@@ -242,7 +242,7 @@ class Companion:
 _MIB = 1024 * 1024
 
 
-async def _live(settings: Settings) -> None:
+async def _run_until_stdin_closes(settings: Settings) -> None:
     """Run until standard input ends. Raises `RaftError` if the node cannot start, or stops by itself."""
     node = aioraft.Node[Never](
         name=str(settings.own),
@@ -257,32 +257,32 @@ async def _live(settings: Settings) -> None:
         config=aioraft.Config(log_bytes=16 * _MIB, tls=settings.tls(is_node=True), insecure=settings.is_exposed),
     )
     loop = asyncio.get_running_loop()
-    ended = asyncio.Event()
+    stdin_closed = asyncio.Event()
     # Standard input is readable again only when it is closed: nothing follows the settings.
-    loop.add_reader(sys.stdin.fileno(), ended.set)
-    ending = asyncio.create_task(ended.wait())
-    living = asyncio.create_task(_start(node))
+    loop.add_reader(sys.stdin.fileno(), stdin_closed.set)
+    stdin_task = asyncio.create_task(stdin_closed.wait())
+    node_task = asyncio.create_task(_run_node(node))
     async with contextlib.aclosing(node):
-        await asyncio.wait([ending, living], return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([stdin_task, node_task], return_when=asyncio.FIRST_COMPLETED)
         loop.remove_reader(sys.stdin.fileno())
-        ending.cancel()
+        stdin_task.cancel()
     with contextlib.suppress(aioraft.NodeClosedError):  # the node was closed before its start was complete
-        await living
+        await node_task
 
 
-async def _start(node: aioraft.Node[Never]) -> None:
+async def _run_node(node: aioraft.Node[Never]) -> None:
     await node.start()
     await node.wait_stopped()
 
 
 def main() -> None:
-    # A supervisor sends its signal to all processes of a service at once. Patroni still needs the node then, to give up
-    # its lock.
+    # A supervisor sends its signal to all processes of a service at once. Ignore it: Patroni still needs the node
+    # to release its lock.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s: %(message)s")
     try:
-        asyncio.run(_live(Settings(**json.loads(sys.stdin.buffer.readline()))))
+        asyncio.run(_run_until_stdin_closes(Settings(**json.loads(sys.stdin.buffer.readline()))))
     except aioraft.RaftError as error:
         _log.error("the Raft node has stopped: %s", error)
         sys.exit(1)

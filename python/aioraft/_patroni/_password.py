@@ -1,8 +1,8 @@
 """Derives certificates from the `password` in Patroni's section `raft:`.
 
-The password determines the private key of a CA, which is the same on all machines. Each process signs a certificate of
-its own with it. So connections are encrypted, and a process that does not know the password is refused. Anyone who can
-connect sees such a certificate, and can test passwords against it: scrypt makes each attempt costly.
+The password determines the private key of a CA, which is the same on all machines. Each process signs its own
+certificate with that key. So connections are encrypted, and a process that does not know the password is refused. Any
+peer that can connect sees such a certificate, and can test passwords against it: scrypt makes each attempt costly.
 """
 
 from __future__ import annotations
@@ -26,35 +26,35 @@ __all__ = ["certificates"]
 
 _SALT: Final = b"aioraft patroni"
 _CURVE: Final = ec.SECP256R1()
-_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-# Certificates are made anew at each start, but clocks may be wrong, so they are valid for long.
-_BEGIN: Final = datetime.datetime(2000, 1, 1, tzinfo=datetime.UTC)
-_END: Final = datetime.datetime(2100, 1, 1, tzinfo=datetime.UTC)
+_CURVE_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
+# Certificates are created at each start. They are valid for a century, because clocks may be wrong.
+_VALID_FROM: Final = datetime.datetime(2000, 1, 1, tzinfo=datetime.UTC)
+_VALID_UNTIL: Final = datetime.datetime(2100, 1, 1, tzinfo=datetime.UTC)
 
 
 @functools.cache
 def certificates(password: str, host: str | None) -> dict[str, str]:
     """Return the fields of a `TLS`, for a node at `host` or, if that is None, for a client."""
     secret = hashlib.scrypt(password.encode(), salt=_SALT, n=2**15, r=8, p=1, maxmem=2**26, dklen=48)
-    ca_key = ec.derive_private_key(int.from_bytes(secret) % (_ORDER - 1) + 1, _CURVE)
+    ca_key = ec.derive_private_key(int.from_bytes(secret) % (_CURVE_ORDER - 1) + 1, _CURVE)
     own_key = ec.generate_private_key(_CURVE)
-    ca_name, own_name = _name("aioraft patroni"), _name(host or "client")
+    ca_name, own_name = _common_name("aioraft patroni"), _common_name(host or "client")
     may_sign = x509.BasicConstraints(ca=True, path_length=0)
-    ca = _certificate(ca_name, ca_key, ca_name).add_extension(may_sign, critical=True)
-    own = _certificate(own_name, own_key, ca_name).add_extension(
-        x509.SubjectAlternativeName([_own(host)]), critical=False
+    ca = _certificate_builder(ca_name, ca_key, ca_name).add_extension(may_sign, critical=True)
+    own = _certificate_builder(own_name, own_key, ca_name).add_extension(
+        x509.SubjectAlternativeName([_alternative_name(host)]), critical=False
     )
     private = own_key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     return {
-        "ca": _in_memory(_signed(ca, ca_key)),
-        "cert": _in_memory(_signed(own, ca_key)),
-        "key": _in_memory(private),
+        "ca": _write_memory_file(_sign(ca, ca_key)),
+        "cert": _write_memory_file(_sign(own, ca_key)),
+        "key": _write_memory_file(private),
     }
 
 
-def _own(host: str | None) -> x509.GeneralName:
+def _alternative_name(host: str | None) -> x509.GeneralName:
     if host is None:
         return x509.UniformResourceIdentifier("aioraft:role:client")
     try:
@@ -63,26 +63,28 @@ def _own(host: str | None) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _name(text: str) -> x509.Name:
+def _common_name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:64])])
 
 
-def _certificate(subject: x509.Name, key: ec.EllipticCurvePrivateKey, issuer: x509.Name) -> x509.CertificateBuilder:
+def _certificate_builder(
+    subject: x509.Name, key: ec.EllipticCurvePrivateKey, issuer: x509.Name
+) -> x509.CertificateBuilder:
     return x509.CertificateBuilder(
         issuer_name=issuer,
         subject_name=subject,
         public_key=key.public_key(),
         serial_number=x509.random_serial_number(),
-        not_valid_before=_BEGIN,
-        not_valid_after=_END,
+        not_valid_before=_VALID_FROM,
+        not_valid_after=_VALID_UNTIL,
     )
 
 
-def _signed(builder: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey) -> bytes:
+def _sign(builder: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey) -> bytes:
     return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
-def _in_memory(text: bytes) -> str:
+def _write_memory_file(text: bytes) -> str:
     """Write `text` to a file in memory, which is gone when this process ends, and return its path."""
     if sys.platform != "linux":
         raise ConfigError("raft.password works on Linux only: give cacert, cert and key in its place")

@@ -8,8 +8,8 @@ requests.
 `Recorder` keeps the last 15 minutes of the node's state, so a dashboard that is opened after a failure shows what led
 to it.
 
-`refusal` is the answer if a handler does not catch an error of aioraft. Its status says what became of the call that
-failed. 503 means that the call has changed nothing, and a later attempt may succeed. 504 means that it may have changed
+`refusal_for` is the answer if a handler does not catch an error of aioraft. Its status gives the outcome of the failed
+call. 503 means that the call has changed nothing, and a later attempt may succeed. 504 means that it may have changed
 something, or may still do so. The text goes to the web application's clients, so it names no node and no address. Only
 the error itself, which is logged, names them.
 """
@@ -59,12 +59,12 @@ from .._errors import (
     SnapshotTimeoutError,
     TransferError,
     TransferTimeoutError,
-    shown,
+    safe_repr,
 )
 from .._leadership import Leadership, LeadershipChanges
 from .._metrics import Histogram
 from .._node import Node
-from .._status import GroupOrder, Status, troubles_of, why_no_leader
+from .._status import GroupOrder, Status, describe_disconnected_peers, why_no_leader
 
 __all__ = [
     "RETRY_AFTER_S",
@@ -75,13 +75,13 @@ __all__ = [
     "Recorder",
     "Request",
     "has_token",
-    "in_json",
-    "in_text",
+    "json_answer",
     "member_urls",
     "origin",
-    "refusal",
+    "refusal_for",
     "report",
-    "sendable",
+    "strip_token",
+    "text_answer",
     "why_not_ready",
 ]
 
@@ -92,7 +92,7 @@ class Admin:
     def __init__(self, node: Calls[Any], token: str | None, origins: Iterable[str]) -> None:
         """`token` enables commands, and pages from `origins` may read the answers. Raises `ConfigError`."""
         if not isinstance(node, Calls):
-            raise ConfigError(f"node = {shown(node)}: it must be an aioraft.Node, or a client")
+            raise ConfigError(f"node = {safe_repr(node)}: it must be an aioraft.Node, or a client")
         self._node = node
         self._token = check_token(token)
         self._origins = frozenset(_check_origin(one) for one in origins)
@@ -100,14 +100,14 @@ class Admin:
     async def answer(self, request: Request) -> Answer:
         if request.path in COMMANDS:
             if request.method != "POST":
-                return in_text(405, "this path changes something: use POST", Allow="POST")
+                return text_answer(405, "this path changes something: use POST", Allow="POST")
             return await answer_command(self._node, request, self._token)
         if request.method not in ("GET", "HEAD"):
-            return in_text(405, "this path is read-only: use GET", Allow="GET, HEAD")
+            return text_answer(405, "this path is read-only: use GET", Allow="GET, HEAD")
         answer = await self._read(request)
-        asking = request.headers.get("origin")
-        if asking is not None and is_own_page(self._node, asking, self._origins):
-            answer.headers["Access-Control-Allow-Origin"] = asking
+        request_origin = request.headers.get("origin")
+        if request_origin is not None and is_allowed_origin(self._node, request_origin, self._origins):
+            answer.headers["Access-Control-Allow-Origin"] = request_origin
         answer.headers["Vary"] = "Origin"
         return answer
 
@@ -120,7 +120,7 @@ class Admin:
             case "":
                 return answer_page(request.mount, member_origins(self._node) | self._origins)
             case "healthz":
-                return in_text(200, "alive")
+                return text_answer(200, "alive")
             case "readyz":
                 return await self._readiness()
             case "status":
@@ -138,25 +138,25 @@ class Admin:
                 return answer_file(name)
             case _:
                 known = ", ".join(["healthz", "readyz", "status", "metrics", "locks", "groups", "events", *COMMANDS])
-                return in_text(404, f"there is {known}, and the dashboard at {request.mount}")
+                return text_answer(404, f"there is {known}, and the dashboard at {request.mount}")
 
     async def _readiness(self) -> Answer:
         if Recorder.of(self._node).is_leaving:
-            return in_text(503, "this process is about to end")
+            return text_answer(503, "this process is about to end")
         reason = await why_not_ready(self._node)
-        return in_text(200, "ready") if reason is None else in_text(503, reason)
+        return text_answer(200, "ready") if reason is None else text_answer(503, reason)
 
     def _status(self) -> Answer:
         try:
-            return in_json(200, report(self._node))
+            return json_answer(200, report(self._node))
         except RaftError as error:  # not started
-            return in_json(503, {"error": str(error)})
+            return json_answer(503, {"error": str(error)})
 
 
 def _check_origin(url: str) -> str:
     found = origin(url)
     if found is None:
-        raise ConfigError(f"origins has {shown(url)}: an origin is 'https://host' or 'https://host:port'")
+        raise ConfigError(f"origins has {safe_repr(url)}: an origin is 'https://host' or 'https://host:port'")
     return found
 
 
@@ -168,7 +168,7 @@ _BODY_MAX: Final = 64 * 1024
 def check_token(token: str | None) -> str | None:
     """Return the token, or raise `ConfigError` if it is easily guessed."""
     if token is not None:
-        token = sendable("token", token)
+        token = strip_token("token", token)
     if token is not None and len(token) < 16:
         raise ConfigError(
             f"the token has {len(token)} characters: it must have 16 or more, such as secrets.token_urlsafe() gives"
@@ -182,24 +182,24 @@ def has_token(headers: Mapping[str, str], token: str) -> bool:
     return kind.lower() == "bearer" and hmac.compare_digest(_encoded(given.strip()), _encoded(token))
 
 
-_IS_CLIENT: Final = "this process is a client of the cluster: ask one that has a node"
+_IS_CLIENT_MESSAGE: Final = "this process is a client of the cluster: ask one that has a node"
 
 
 async def answer_command(node: Calls[Any], request: Request, token: str | None) -> Answer:
     """Carry out the command `request.path`, one of `COMMANDS`, if the request has the token."""
     if token is None:
-        return in_text(403, "commands are off here: give the admin application a token= to turn them on")
+        return text_answer(403, "commands are off here: give the admin application a token= to turn them on")
     if not has_token(request.headers, token):
-        return in_text(401, "send the token in the header 'Authorization: Bearer TOKEN'", WWW_Authenticate="Bearer")
+        return text_answer(401, "send the token in the header 'Authorization: Bearer TOKEN'", WWW_Authenticate="Bearer")
     if not isinstance(node, Node):
-        return in_text(409, _IS_CLIENT)
+        return text_answer(409, _IS_CLIENT_MESSAGE)
     try:
-        arguments = await _arguments(request)
-        return in_json(200, await COMMANDS[request.path](node, arguments))
+        arguments = await _read_arguments(request)
+        return json_answer(200, await COMMANDS[request.path](node, arguments))
     except ValueError as error:  # this includes ConfigError and invalid JSON
-        return in_text(400, str(error))
-    except RecursionError:  # the JSON parser, and checks of what it returned
-        return in_text(400, "the body has too many lists or objects inside each other")
+        return text_answer(400, str(error))
+    except RecursionError:  # raised by the JSON parser, or by the checks of the parsed value
+        return text_answer(400, "the body has too many lists or objects inside each other")
     except TimeoutError as error:
         return _failed_command(504, error)
     except (MembershipError, TransferError, SnapshotError) as error:
@@ -209,37 +209,37 @@ async def answer_command(node: Calls[Any], request: Request, token: str | None) 
 
 
 async def _transfer(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:
-    return {"leader": await node.transfer_leader(**_only(arguments, "to"))}
+    return {"leader": await node.transfer_leader(**_allow_only(arguments, "to"))}
 
 
 async def _snapshot(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:
-    return {"index": await node.snapshot(timeout=node.config.membership_timeout, **_only(arguments))}
+    return {"index": await node.snapshot(timeout=node.config.membership_timeout, **_allow_only(arguments))}
 
 
-async def _members(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:
-    if not isinstance(_only(arguments, "changes", "force").get("changes"), list):
+async def _change_members(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:
+    if not isinstance(_allow_only(arguments, "changes", "force").get("changes"), list):
         raise ConfigError('the members change by {"changes": [{"promote": 4}, ...]}')
     if not isinstance(force := arguments.get("force", False), bool):
         raise ConfigError("force must be true or false")
-    done = await node.change_members(map(_change, arguments["changes"]), force=force)
+    done = await node.change_members(map(_parse_change, arguments["changes"]), force=force)
     return {"index": done.index, "ids": done.ids, "members": sorted(done.members)}
 
 
 COMMANDS: Final[Mapping[str, Callable[[Node[Any], dict[str, Any]], Awaitable[dict[str, Any]]]]] = {
     "leader": _transfer,
-    "members": _members,
+    "members": _change_members,
     "snapshot": _snapshot,
 }
 """Requests that change something, by their paths. They need POST."""
 
 
-def _change(wanted: Any) -> Change:
+def _parse_change(change: Any) -> Change:
     """Parse a change of a member. Unknown keys are an error."""
-    match wanted:
+    match change:
         case {"add": id, "address": address, **rest} if rest.keys() <= {"metadata"}:
-            return AddLearner(id, address, wanted.get("metadata"))
+            return AddLearner(id, address, change.get("metadata"))
         case {"update": id, **rest} if rest.keys() <= {"address", "metadata"}:
-            return UpdateMember(id, wanted.get("address"), wanted.get("metadata"))
+            return UpdateMember(id, change.get("address"), change.get("metadata"))
         case {"promote": id, **rest} if not rest:
             return Promote(id)
         case {"demote": id, **rest} if not rest:
@@ -248,13 +248,13 @@ def _change(wanted: Any) -> Change:
             return Remove(id)
         case _:
             raise ConfigError(
-                f'{shown(wanted)} is not a change: {{"add": id, "address": "host:port"}}, {{"promote": id}}, '
+                f'{safe_repr(change)} is not a change: {{"add": id, "address": "host:port"}}, {{"promote": id}}, '
                 '{"demote": id}, {"remove": id} and {"update": id, "address": "host:port"} are; '
                 '"add" and "update" take "metadata" too'
             )
 
 
-async def _arguments(request: Request) -> dict[str, Any]:
+async def _read_arguments(request: Request) -> dict[str, Any]:
     body = b""
     async for part in request.body:
         body += part
@@ -266,7 +266,7 @@ async def _arguments(request: Request) -> dict[str, Any]:
     return cast("dict[str, Any]", arguments)
 
 
-def _only(arguments: dict[str, Any], *names: str) -> dict[str, Any]:
+def _allow_only(arguments: dict[str, Any], *names: str) -> dict[str, Any]:
     unknown = sorted(set(arguments) - set(names))
     if unknown:
         raise ConfigError(f"{', '.join(unknown)}: this command takes {' and '.join(names) or 'no arguments'}")
@@ -275,7 +275,7 @@ def _only(arguments: dict[str, Any], *names: str) -> dict[str, Any]:
 
 def _failed_command(status: int, error: BaseException) -> Answer:
     outcome = error.outcome if isinstance(error, RaftError) else None
-    return in_json(status, {"error": str(error), "outcome": None if outcome is None else outcome.value})
+    return json_answer(status, {"error": str(error), "outcome": None if outcome is None else outcome.value})
 
 
 def _encoded(text: str) -> bytes:
@@ -286,7 +286,7 @@ def _encoded(text: str) -> bytes:
 
 _SEARCHED_MAX: Final = 10_000
 """The maximum number of locks that one search reads. Reading that many blocks the event loop for some milliseconds."""
-_SHOWN: Final = 100
+_SHOWN_MAX: Final = 100
 
 
 async def answer_locks(node: Calls[Any], search: str) -> Answer:
@@ -294,30 +294,30 @@ async def answer_locks(node: Calls[Any], search: str) -> Answer:
     try:
         held = await node.locks(limit=_SEARCHED_MAX)
     except RaftError as error:
-        return in_json(503, {"error": str(error)})
+        return json_answer(503, {"error": str(error)})
     wanted = search.casefold()
     found = [it for it in held if wanted in f"{it.kind} {it.name} {it.who} {it.note}".casefold()]
-    shown_locks = with_texts(dataclasses.asdict(it) for it in found[:_SHOWN])
-    return in_json(
+    shown_locks = with_holder_text(dataclasses.asdict(it) for it in found[:_SHOWN_MAX])
+    return json_answer(
         200, {"locks": shown_locks, "found": len(found), "held": len(held), "more": len(held) == _SEARCHED_MAX}
     )
 
 
 async def answer_groups(node: Calls[Any], query: Mapping[str, str]) -> Answer:
-    """Return up to `_SHOWN` groups with `search` in the name, as this node knows them, and how many match."""
+    """Return up to `_SHOWN_MAX` groups with `search` in the name, as this node knows them, and how many match."""
     if not isinstance(node, Node):
-        return in_text(409, _IS_CLIENT)
+        return text_answer(409, _IS_CLIENT_MESSAGE)
     order = cast("GroupOrder", query.get("order", "name"))
     try:
         groups, found = await node._groups.list_groups(
-            query.get("kind") or None, query.get("search", ""), order, _SHOWN
+            query.get("kind") or None, query.get("search", ""), order, _SHOWN_MAX
         )
     except ConfigError as error:
-        return in_text(400, str(error))
+        return text_answer(400, str(error))
     except RaftError as error:
-        return in_json(503, {"error": str(error)})
+        return json_answer(503, {"error": str(error)})
     listed = [{**dataclasses.asdict(it), "size_bytes": it.size_bytes} for it in groups]
-    return in_json(200, {"groups": listed, "found": found})
+    return json_answer(200, {"groups": listed, "found": found})
 
 
 def answer_metrics(node: Calls[Any], accept: str) -> Answer:
@@ -325,7 +325,7 @@ def answer_metrics(node: Calls[Any], accept: str) -> Answer:
     try:
         from ..prometheus import RaftCollector  # first, because its ImportError says what to install
     except ImportError as error:
-        return in_text(501, str(error))
+        return text_answer(501, str(error))
     from prometheus_client import CollectorRegistry
     from prometheus_client.exposition import choose_encoder
 
@@ -434,11 +434,13 @@ def member_origins(node: Calls[Any]) -> set[str]:
     return {found for url in urls if (found := origin(url))}
 
 
-def is_own_page(node: Calls[Any], asking: str, others: frozenset[str]) -> bool:
-    """Whether the origin `asking` belongs to the cluster, or is one of `others`."""
-    known = member_origins(node) | others
+def is_allowed_origin(node: Calls[Any], request_origin: str, extra_origins: frozenset[str]) -> bool:
+    """Whether the origin `request_origin` belongs to the cluster, or is one of `extra_origins`."""
+    known = member_origins(node) | extra_origins
     # A page that was opened at localhost counts as the one at 127.0.0.1 or [::1].
-    return any(asking.replace("//localhost", local, 1) in known for local in ("//localhost", "//127.0.0.1", "//[::1]"))
+    return any(
+        request_origin.replace("//localhost", local, 1) in known for local in ("//localhost", "//127.0.0.1", "//[::1]")
+    )
 
 
 def _metadata(node: Calls[Any]) -> dict[int, dict[str, str]]:
@@ -449,7 +451,7 @@ def _metadata(node: Calls[Any]) -> dict[int, dict[str, str]]:
     return {status.id: status.metadata} | {peer.id: peer.metadata for peer in status.peers}
 
 
-def sendable(what: str, token: str) -> str:
+def strip_token(what: str, token: str) -> str:
     """Return `token` without white space around it, and warn if there was any: files and secrets often end with a
     newline.
     """
@@ -461,11 +463,11 @@ def sendable(what: str, token: str) -> str:
     return token.strip()
 
 
-_STEADY: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""A clock that is never set, and continues while the machine sleeps: BOOTTIME on Linux, MONOTONIC on macOS."""
+_STEADY_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+"""A clock that never jumps, and continues while the machine sleeps: BOOTTIME on Linux, MONOTONIC on macOS."""
 _INTERVAL_S: Final = 1.0
-_SAMPLES: Final = 900
-_LEADERSHIPS: Final = 50
+_SAMPLES_MAX: Final = 900
+_LEADERSHIPS_MAX: Final = 50
 
 
 class Recorder:
@@ -479,60 +481,60 @@ class Recorder:
     def __init__(self) -> None:
         """Private: use `of`."""
         self.is_leaving = False
-        """The node's process is about to end: no new requests should be sent to it."""
-        self.is_guarded = False
-        """Whether the module `_leaving` handles the signals that end the process, and then ends the event streams."""
-        self.is_served: Callable[[], bool] = lambda: True
+        """Whether the node's process is about to end, so that no new requests should be sent to it."""
+        self.has_signal_handlers = False
+        """Whether the module `_shutdown` handles the signals that end the process, and then ends the event streams."""
+        self.is_server_listening: Callable[[], bool] = lambda: True
         """Whether the web server still accepts connections. If not, the server is waiting for the streams of events
-        to end, so `_look` ends them."""
-        self._is_over = False
-        self._following: asyncio.Task[None] | None = None
-        # Both kinds of records are timed by `_STEADY`, so that they stay in order if the machine's time is set.
-        self._samples: collections.deque[dict[str, Any]] = collections.deque(maxlen=_SAMPLES)
-        self._leaderships: collections.deque[dict[str, Any]] = collections.deque(maxlen=_LEADERSHIPS)
-        self._steady_since_s = 0.0
+        to end, so `_refresh_state` ends them."""
+        self._has_ended = False
+        self._task: asyncio.Task[None] | None = None
+        # Both kinds of records are timed by `_STEADY_CLOCK`, so that they stay in order if the machine's time is set.
+        self._samples: collections.deque[dict[str, Any]] = collections.deque(maxlen=_SAMPLES_MAX)
+        self._leaderships: collections.deque[dict[str, Any]] = collections.deque(maxlen=_LEADERSHIPS_MAX)
+        self._steady_epoch_s = 0.0
         """The Unix time at which the steady clock was 0."""
         self._latency = Histogram()
         self._state: dict[str, Any] = {}
-        self._newest = b""
-        self._news = asyncio.Event()
+        self._newest_event = b""
+        self._updated = asyncio.Event()
 
     @classmethod
     def of(cls, node: Calls[Any]) -> Recorder:
         """Return the `Recorder` of `node`. It begins to record at the first call inside a running loop."""
-        watch = cls._all.get(node)
-        if watch is None:
-            watch = cls._all[node] = cls()
-        if watch._following is None and not watch._is_over:
+        recorder = cls._all.get(node)
+        if recorder is None:
+            recorder = cls._all[node] = cls()
+        if recorder._task is None and not recorder._has_ended:
             with contextlib.suppress(RuntimeError):  # no loop yet
-                watch._following = asyncio.get_running_loop().create_task(watch._follow(node))
-        return watch
+                recorder._task = asyncio.get_running_loop().create_task(recorder._record_forever(node))
+        return recorder
 
     def end(self) -> None:
         """End all streams of events: a server waits for its connections before it closes."""
-        self._is_over = True
-        if self._following is not None:
-            self._following.cancel()
+        self._has_ended = True
+        if self._task is not None:
+            self._task.cancel()
         self._publish()
 
     async def events(self) -> AsyncIterator[bytes]:
         """Yield everything that is recorded, and then each new state, as server-sent events."""
-        while not self._newest and not self._is_over:
-            await self._news.wait()
-        if self._is_over:
+        while not self._newest_event and not self._has_ended:
+            await self._updated.wait()
+        if self._has_ended:
             return
-        sent = self._newest
-        yield b"retry: 1000\n" + _event({**self._state, "samples": self._dated(self._samples)})
-        while not self._is_over:
-            if sent is self._newest:
-                await self._news.wait()
+        sent = self._newest_event
+        yield b"retry: 1000\n" + _encode_event({**self._state, "samples": self._with_unix_times(self._samples)})
+        while not self._has_ended:
+            if sent is self._newest_event:
+                await self._updated.wait()
             else:
-                sent = self._newest
+                sent = self._newest_event
                 yield sent
 
     # Recording
 
-    async def _follow(self, node: Calls[Any]) -> None:
+    async def _record_forever(self, node: Calls[Any]) -> None:
         loop = asyncio.get_running_loop()
         changes: LeadershipChanges | None = None
         due_s = loop.time()
@@ -540,56 +542,56 @@ class Recorder:
             try:
                 async with asyncio.timeout_at(due_s):
                     changes = changes or node.leadership()
-                    self._note_leader(await anext(changes))
+                    self._record_leader(await anext(changes))
             except TimeoutError:
                 due_s = loop.time() + _until_full_second_s()
-                self._note_sample(node)
+                self._record_sample(node)
             except (StopAsyncIteration, RaftError):  # the node has not started yet, or has ended: try again
                 changes = None
                 if self._leaderships and self._leaderships[-1]["leader"] is not None:
-                    self._note_leader(Leadership(self._leaderships[-1]["term"], None))
+                    self._record_leader(Leadership(self._leaderships[-1]["term"], None))
                 await asyncio.sleep(_INTERVAL_S)
-            await self._look(node)
+            await self._refresh_state(node)
 
-    def _note_leader(self, leadership: Leadership) -> None:
-        self._leaderships.append({"at": time.clock_gettime(_STEADY), **dataclasses.asdict(leadership)})
+    def _record_leader(self, leadership: Leadership) -> None:
+        self._leaderships.append({"at": time.clock_gettime(_STEADY_CLOCK), **dataclasses.asdict(leadership)})
 
-    def _note_sample(self, node: Calls[Any]) -> None:
+    def _record_sample(self, node: Calls[Any]) -> None:
         """Record the commit index, and how long this node's proposals have taken since the last sample."""
         latency = node.metrics().proposals.latency
         took = latency.since(self._latency)
         self._latency = latency
-        sample = {"at": time.clock_gettime(_STEADY), "commit": node.status().commit, "latencies": took.counts}
+        sample = {"at": time.clock_gettime(_STEADY_CLOCK), "commit": node.status().commit, "latencies": took.counts}
         self._samples.append(sample)
 
-    def _dated(self, records: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+    def _with_unix_times(self, records: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
         """Return the records with their times converted from the steady clock to Unix time."""
-        return [{**record, "at": self._steady_since_s + record["at"]} for record in records]
+        return [{**record, "at": self._steady_epoch_s + record["at"]} for record in records]
 
-    async def _look(self, node: Calls[Any]) -> None:
-        if not self.is_served():
+    async def _refresh_state(self, node: Calls[Any]) -> None:
+        if not self.is_server_listening():
             self.end()
         try:
             state, clients = report(node), dataclasses.asdict(node.metrics().clients)
         except RaftError as error:
             state, clients = {"trouble": str(error)}, {}
         now = time.time()
-        self._steady_since_s = now - time.clock_gettime(_STEADY)
+        self._steady_epoch_s = now - time.clock_gettime(_STEADY_CLOCK)
         self._state = {
             "now": now,
             "node": state,
-            "locks": with_texts(await holders(node)),
+            "locks": with_holder_text(await lock_holders(node)),
             "clients": clients,
             "is_leaving": self.is_leaving,
-            "leaderships": self._dated(self._leaderships),
+            "leaderships": self._with_unix_times(self._leaderships),
             "latency_bounds_s": self._latency.bounds_s,
         }
-        self._newest = _event({**self._state, "samples": self._dated(list(self._samples)[-1:])})
+        self._newest_event = _encode_event({**self._state, "samples": self._with_unix_times(list(self._samples)[-1:])})
         self._publish()
 
     def _publish(self) -> None:
-        news, self._news = self._news, asyncio.Event()
-        news.set()
+        updated, self._updated = self._updated, asyncio.Event()
+        updated.set()
 
 
 def _until_full_second_s() -> float:
@@ -600,13 +602,13 @@ def _until_full_second_s() -> float:
     return left_s if left_s > _INTERVAL_S / 2 else left_s + _INTERVAL_S  # timers may fire a little early
 
 
-def _event(data: dict[str, Any]) -> bytes:
+def _encode_event(data: dict[str, Any]) -> bytes:
     return b"data: " + json.dumps(data, separators=(",", ":")).encode() + b"\n\n"
 
 
 # By default load balancers and Kubernetes wait a second for a probe: the reason should arrive within that time.
 _READY_TIMEOUT_S: Final = 0.5
-_HOLDERS: Final = 100
+_HOLDERS_MAX: Final = 100
 """The maximum number of lock holders in the state that is sent to the dashboard every second."""
 
 
@@ -617,7 +619,7 @@ def report(node: Calls[Any]) -> dict[str, Any]:
     if obstacle is not None:  # the figures are from the node that served this client before
         peers = tuple(dataclasses.replace(peer, connected=False) for peer in status.peers)
         status = dataclasses.replace(status, leader=None, peers=peers)
-    troubles = troubles_of(status)
+    troubles = describe_disconnected_peers(status)
     # Only the most urgent trouble is reported.
     trouble = (
         (obstacle and f"no node serves this client: {obstacle}")
@@ -638,11 +640,11 @@ def report(node: Calls[Any]) -> dict[str, Any]:
     }
 
 
-async def holders(node: Calls[Any]) -> list[dict[str, Any]]:
-    """Return up to `_HOLDERS` holders of locks in the cluster, as far as the node knows."""
+async def lock_holders(node: Calls[Any]) -> list[dict[str, Any]]:
+    """Return up to `_HOLDERS_MAX` holders of locks in the cluster, as far as the node knows."""
     try:
         async with asyncio.timeout(_READY_TIMEOUT_S):
-            return [dataclasses.asdict(held) for held in await node.locks(limit=_HOLDERS)]
+            return [dataclasses.asdict(held) for held in await node.locks(limit=_HOLDERS_MAX)]
     except (RaftError, TimeoutError):  # the node is not started, or has ended; or a client is not connected
         return []
 
@@ -650,12 +652,12 @@ async def holders(node: Calls[Any]) -> list[dict[str, Any]]:
 async def why_not_ready(node: Calls[Any]) -> str | None:
     """Return why a node should get no requests; None if a leader has confirmed that the node has caught up."""
     try:
-        known = _why_unavailable(node.status())
-        if known is None:
+        reason = _why_unavailable(node.status())
+        if reason is None:
             await node.ready(timeout=_READY_TIMEOUT_S)
-        return known
+        return reason
     except ReadTimeoutError:
-        return _why_late(node.status())
+        return _why_read_timed_out(node.status())
     except RaftError as error:  # not started, closed, or stopped
         return str(error)
 
@@ -669,7 +671,7 @@ def _why_unavailable(status: Status) -> str | None:
     return None
 
 
-def _why_late(status: Status) -> str:
+def _why_read_timed_out(status: Status) -> str:
     behind = status.commit - status.python_applied
     if behind > 0:
         return f"node {status.id} has not caught up: {behind} committed entries wait to be applied"
@@ -678,7 +680,7 @@ def _why_late(status: Status) -> str:
     )
 
 
-def with_texts(locks: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+def with_holder_text(locks: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
     """Add each holder's id as a string. JavaScript rounds integers above 2^53, so that several clients could
     get the same id.
     """
@@ -713,14 +715,14 @@ class Answer:
     headers: dict[str, str]
 
 
-def in_text(status: int, text: str, **headers: str) -> Answer:
+def text_answer(status: int, text: str, **headers: str) -> Answer:
     """Answer with a sentence. `headers`: an underscore stands for a hyphen."""
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     body = f"{text}\n".encode(errors="backslashreplace")  # an error may quote a lone surrogate from JSON
     return Answer(status, body, {"Content-Type": "text/plain; charset=utf-8", **named})
 
 
-def in_json(status: int, value: Any) -> Answer:
+def json_answer(status: int, value: Any) -> Answer:
     return Answer(status, json.dumps(value).encode() + b"\n", {"Content-Type": "application/json"})
 
 
@@ -730,13 +732,13 @@ RETRY_AFTER_S: Final = 1
 _log: Final = logging.getLogger("aioraft.web")
 
 _TRY_AGAIN: Final = "the cluster cannot answer this at the moment: try again"
-_LOOK_FIRST: Final = "it is not known yet whether this was done: check before you repeat it"
+_CHECK_FIRST: Final = "it is not known yet whether this was done: check before you repeat it"
 
 STATUSES: Final[tuple[tuple[type[RaftError], int, str], ...]] = (
-    (OutcomeUnknownError, 504, _LOOK_FIRST),
-    (LockLostError, 504, _LOOK_FIRST),
-    (SnapshotTimeoutError, 504, _LOOK_FIRST),
-    (TransferTimeoutError, 504, _LOOK_FIRST),
+    (OutcomeUnknownError, 504, _CHECK_FIRST),
+    (LockLostError, 504, _CHECK_FIRST),
+    (SnapshotTimeoutError, 504, _CHECK_FIRST),
+    (TransferTimeoutError, 504, _CHECK_FIRST),
     (ProposalTooLargeError, 413, "this is larger than the cluster accepts"),
     (Compacted, 410, "these entries are no longer stored: read the current state, then continue from there"),
     (MembershipTimeoutError, 503, _TRY_AGAIN),
@@ -764,13 +766,13 @@ class Refusal:
     headers: dict[str, str]
 
 
-def refusal(error: RaftError) -> Refusal | None:
+def refusal_for(error: RaftError) -> Refusal | None:
     """Return the answer for an error that no handler has caught, and log the error. None if the web server must handle
     it.
     """
     found = next(((status, text) for kind, status, text in STATUSES if isinstance(error, kind)), None)
     if found is None:
         return None
-    status, text = (504, _LOOK_FIRST) if error.outcome is Outcome.UNKNOWN else found
+    status, text = (504, _CHECK_FIRST) if error.outcome is Outcome.UNKNOWN else found
     _log.warning("a request was answered with %d: %s: %s", status, type(error).__name__, error)
     return Refusal(status, f"{text}\n", {"Retry-After": str(RETRY_AFTER_S)} if status == 503 else {})

@@ -14,9 +14,9 @@ from typing import Final
 
 __all__ = ["steady", "steady_ns"]
 
-# The precision of the time asleep. A shorter sleep of the machine is ignored, and a measurement that takes longer is
-# repeated.
-_NOTICED_NS: Final = 1_000_000
+# The precision with which the machine's total sleep time is measured. A shorter sleep is ignored, and a measurement
+# that takes longer is repeated.
+_SLEEP_PRECISION_NS: Final = 1_000_000
 
 _slept_ns = 0
 
@@ -30,8 +30,8 @@ def steady_ns() -> int:
         return time.clock_gettime_ns(time.CLOCK_MONOTONIC_RAW)  # it advances while the machine sleeps
     # These two clocks are slewed alike, so they differ only by the time asleep. Time that passes between the two
     # readings makes the result too low, never too high.
-    seen_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME) - time.clock_gettime_ns(time.CLOCK_MONOTONIC)
-    if seen_ns > _slept_ns + _NOTICED_NS:
+    estimate_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME) - time.clock_gettime_ns(time.CLOCK_MONOTONIC)
+    if estimate_ns > _slept_ns + _SLEEP_PRECISION_NS:
         _measure_sleep()
     return time.clock_gettime_ns(time.CLOCK_MONOTONIC_RAW) + _slept_ns
 
@@ -44,6 +44,6 @@ def _measure_sleep() -> None:
         before_ns = time.clock_gettime_ns(time.CLOCK_MONOTONIC)
         boottime_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
         after_ns = time.clock_gettime_ns(time.CLOCK_MONOTONIC)
-        if after_ns - before_ns <= _NOTICED_NS:  # otherwise another thread ran in between: measure again
+        if after_ns - before_ns <= _SLEEP_PRECISION_NS:  # otherwise another thread ran in between: measure again
             _slept_ns = max(_slept_ns, boottime_ns - after_ns)
             return

@@ -12,7 +12,7 @@ from ._holders import DEFAULT_TTL
 from ._lock import Lock
 
 if TYPE_CHECKING:
-    from .._calls import Coordinates
+    from .._calls import CoordinationCalls
 
 __all__ = ["DistributedLock", "LeaderElection", "LeaderTask", "LeadershipChecker"]
 
@@ -46,7 +46,7 @@ class DistributedLock(Lock):
     def __init__(
         self,
         name: str,
-        node: Coordinates,
+        node: CoordinationCalls,
         *,
         timeout: float | None = None,
         lifetime: float | None = None,
@@ -93,12 +93,12 @@ class LeaderElection:
     has expired. Prefer `Node.election` for new code: it cancels the work.
     """
 
-    def __init__(self, node: Coordinates, name: str, *, ttl: float = DEFAULT_TTL) -> None:
+    def __init__(self, node: CoordinationCalls, name: str, *, ttl: float = DEFAULT_TTL) -> None:
         """Take the arguments of `Node.election`. The election begins with `start`."""
         self._election = node.election(name, ttl)
         self._tasks: list[LeaderTask] = []
         self._started: list[LeaderTask] = []
-        self._standing: asyncio.Task[None] | None = None
+        self._campaign_task: asyncio.Task[None] | None = None
 
     @property
     def is_leader(self) -> bool:
@@ -117,7 +117,7 @@ class LeaderElection:
         its exception is raised here.
         """
         self._check_not_started()
-        self._standing = asyncio.create_task(self._stand(), name=f"aioraft election {self._election.name}")
+        self._campaign_task = asyncio.create_task(self._campaign(), name=f"aioraft election {self._election.name}")
         try:
             for task in self._tasks:
                 await task.start(self)
@@ -125,8 +125,8 @@ class LeaderElection:
         except BaseException as error:
             try:
                 await self.stop()
-            except Exception as another:
-                error.add_note(f"Then a task could not be stopped: {another!r}")
+            except Exception as stop_error:
+                error.add_note(f"Then a task could not be stopped: {stop_error!r}")
             raise
 
     async def stop(self) -> None:
@@ -134,8 +134,8 @@ class LeaderElection:
 
         If a task cannot be stopped, the others are stopped anyway, and its exception is raised at the end.
         """
-        standing, self._standing = self._standing, None
-        if standing is None:
+        campaign_task, self._campaign_task = self._campaign_task, None
+        if campaign_task is None:
             return
         try:
             # The stack calls the other callbacks even if one of them raises.
@@ -143,10 +143,10 @@ class LeaderElection:
                 while self._started:
                     stopping.push_async_callback(self._started.pop().stop)
         finally:
-            standing.cancel()
-            await asyncio.wait([standing])
+            campaign_task.cancel()
+            await asyncio.wait([campaign_task])
 
-    async def _stand(self) -> None:
+    async def _campaign(self) -> None:
         while True:
             try:
                 async with self._election:
@@ -160,5 +160,5 @@ class LeaderElection:
                 await asyncio.sleep(_PAUSE_S)
 
     def _check_not_started(self) -> None:
-        if self._standing is not None:
+        if self._campaign_task is not None:
             raise RaftError(f"the election {self._election.name!r} is started already")

@@ -6,15 +6,15 @@ The table of locks is replicated state. A *claim* in it is a lock that a node ho
 command of its node. It can end earlier if the node's process has exited (rule L3 in docs/internals.md).
 
 The node does not know the leader's timestamp. It measures on its own clock, from *before* it sent the last applied
-command. From the `ttl` it subtracts a margin for clock drift, and time in which the *body*, the code inside the lock's
-`async with`, can end. The rest is the *lease*. So, while its event loop runs, the node treats a lock as lost before
+command. The *lease* is the `ttl` minus two margins: one for clock drift, and one in which the cancelled *body* (the
+code inside the lock's `async with`) can end. So, while its event loop runs, the node treats a lock as lost before
 another node can get it (rule L1).
 
 If a virtual machine is suspended or moved, its clock may stop, too. Once the node has caught up with the log, the table
 shows the loss. So the node also watches the table for each lock that it still holds after a renewal.
 
-A process may hold tens of thousands of locks. So the code iterates over all of them only for work that concerns all,
-and spreads that work over turns of the event loop (`Slices`).
+A process may hold tens of thousands of locks. So `Claims` iterates over all of them only if each one is affected,
+and spreads that work over iterations of the event loop (`JobQueue`).
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ from .._errors import (
     NotCommittedError,
     OutcomeUnknownError,
     RaftError,
-    shown,
+    safe_repr,
 )
 from .._metrics import LockMetrics
-from .._pacing import Body, Slices
+from .._pacing import Body, JobQueue
 from .._status import NO_LEADER
 from . import _clock
 
@@ -74,22 +74,22 @@ _log = logging.getLogger("aioraft.locks")
 _CHECK_INTERVAL_S: Final = 0.25
 _CHECKS_PER_TTL: Final = 20
 # The expected delay of this event loop (`_delay_s`) decays by this factor at each check: to half in ten seconds.
-_DELAY_KEPT: Final = 0.983
-# The share of `ttl` that must be left when a body begins, or the lock could be lost before the next renewal. Each
-# renewal for which a claim waits halves this share, so that a body does begin even if all renewals are slow.
-_LEFT_AT_FIRST: Final = 0.35
-# A claim that needs a renewal shares a pending one that is at most this old. An older one may have been lost with its
-# connection.
-_SHARED_FOR_S: Final = 0.01
+_DELAY_DECAY: Final = 0.983
+# The fraction of `ttl` that must remain when a body begins: with less, the lock could be lost before the next renewal.
+# The fraction is halved each time a claim waits for a renewal, so that a body begins even if all renewals are slow.
+_INITIAL_LEASE_FRACTION: Final = 0.35
+# A claim that needs a renewal waits for the pending renewal if that is at most this old, and otherwise sends a new one.
+# An older renewal may have been lost with its connection.
+_RENEWAL_SHARE_WINDOW_S: Final = 0.01
 
 # How many holders of a lock an error names, and how long it may take to ask for them.
-_HOLDERS_NAMED: Final = 3
+_HOLDERS_SHOWN_MAX: Final = 3
 _HOLDERS_TIMEOUT_S: Final = 0.25
 
 # The largest error of a clock's speed. `_clock.steady` is not slewed, and quartz clocks are more exact than this.
-_DRIFT: Final = 0.002
-# The last part of the time to live. The cancelled body ends in it, before another node can hold the lock.
-_LAST_PART: Final = 0.1
+_CLOCK_DRIFT_MAX: Final = 0.002
+# The fraction at the end of `ttl` in which the cancelled body can end, before another node can hold the lock.
+_GRACE_FRACTION: Final = 0.1
 
 
 class Lease:
@@ -99,16 +99,16 @@ class Lease:
         """`ttl` is in seconds."""
         self._leases = leases
         self.ttl = ttl
-        self.length_s = ttl * (1 - 2 * _DRIFT - _LAST_PART)
+        self.length_s = ttl * (1 - 2 * _CLOCK_DRIFT_MAX - _GRACE_FRACTION)
         self.claims: dict[int, Claim] = {}
         """The claims in the cluster's table, by their numbers."""
-        self.has_run_out = False
+        self.is_expired = False
         """Whether the lease has expired. It is not renewed then: claims that are still in the cluster's table move to a
         new lease."""
 
     def seconds_left(self) -> float:
         """Return how long the lease still lasts. May be called from any thread."""
-        return 0.0 if self.has_run_out else self._leases.renewed_at + self.length_s - _clock.steady()
+        return 0.0 if self.is_expired else self._leases.renewed_at + self.length_s - _clock.steady()
 
 
 class Leases:
@@ -137,12 +137,12 @@ class Leases:
     def shortest_ttl(self) -> float | None:
         return self._ttls[0] if self._ttls else None
 
-    def run_out(self) -> list[Lease]:
-        over: list[Lease] = []
+    def pop_expired(self) -> list[Lease]:
+        expired: list[Lease] = []
         while self._ttls and self._running[self._ttls[0]].seconds_left() <= 0:
-            over.append(self._running.pop(self._ttls.pop(0)))
-            over[-1].has_run_out = True
-        return over
+            expired.append(self._running.pop(self._ttls.pop(0)))
+            expired[-1].is_expired = True
+        return expired
 
     def extend(self, sent_at: float) -> list[Lease]:
         """Extend the leases, because a command that was sent at `sent_at` has renewed every claim in the cluster's
@@ -150,9 +150,9 @@ class Leases:
 
         Leases that had expired before are returned, and not extended: their claims may have left the table.
         """
-        over = self.run_out()
+        expired = self.pop_expired()
         self.renewed_at = max(self.renewed_at, sent_at)
-        return over
+        return expired
 
 
 class Claim:
@@ -165,17 +165,17 @@ class Claim:
         self.note = note
         self.number = number
         self.ttl = ttl
-        self.asked_at = 0.0
+        self.requested_at = 0.0
         self.lease: Lease | None = None  # None until the claim is known to be in the cluster's table
         self.token = 0  # 0 while it waits
-        self.held_at = 0.0
+        self.acquired_at = 0.0
         self.body: Body | None = None
         """The body under the lock, if it is an `async with`."""
         self.on_lost: Callable[[], None] | None = None
         """Called by the event loop when the lock is lost. Set it before the first await after `Claims.acquire`."""
-        self.is_wanted = True
+        self.is_active = True  # False once this node has released the claim, or stopped waiting for it
         self.releasing: asyncio.Future[None] | None = None
-        """Its release, once that was sent."""
+        """The future of the `release` command, once that was sent."""
         self.is_idle = False
         """Whether no body runs under this claim. Its loss is then neither logged nor counted in the metrics."""
         self.cause = ""
@@ -185,45 +185,45 @@ class Claim:
 
     @property
     def is_lost(self) -> bool:
-        """Whether it was lost before its release. May be read from any thread, and is correct even while the event loop
-        is blocked.
+        """Whether the claim was lost before its release. May be read from any thread, and is correct even while the
+        event loop is blocked.
         """
-        return self._is_lost or (self.is_wanted and self.token != 0 and self.seconds_left() <= 0)
+        return self._is_lost or (self.is_active and self.token != 0 and self.seconds_left() <= 0)
 
     def seconds_left(self) -> float:
         return 0.0 if self.lease is None else self.lease.seconds_left()
 
-    def lose(self) -> None:
-        """Mark it as lost, and call `on_lost`, once."""
-        if self.is_wanted and not self._is_lost:
+    def mark_lost(self) -> None:
+        """Mark the claim as lost, and call `on_lost`. Does nothing if it is already lost or released."""
+        if self.is_active and not self._is_lost:
             self._count_lost()
             if self.on_lost is not None:
                 self.on_lost()
 
     def _count_lost(self) -> None:
         self._is_lost = True
-        self.cause = self._claims.stall(self.ttl)
+        self.cause = self._claims.describe_stall(self.ttl)
         if not self.is_idle:
             self._claims.count_lost(self.what, self.cause)
 
     def give_up(self) -> None:
-        """Release it, and mark it as lost without counting the loss."""
+        """Release the claim, and mark it as lost without counting the loss."""
         self._is_lost = True
         self._claims.drop(self)
 
     def watch(self) -> None:
         """Watch the claim in the cluster's table until it is released. May be called again."""
-        if self._watching is None and self.is_wanted:
+        if self._watching is None and self.is_active:
             with contextlib.suppress(RaftError):  # the node has ended, which `Claims` handles
                 self._watching = self._claims.table.wait_lost(self.number)
-                self._watching.add_done_callback(self._watched)
+                self._watching.add_done_callback(self._on_watch_done)
 
-    def _watched(self, watching: asyncio.Future[None]) -> None:
+    def _on_watch_done(self, watching: asyncio.Future[None]) -> None:
         if not _is_applied(watching):
-            self.lose()
+            self.mark_lost()
 
     async def release(self) -> None:
-        """Release it, and wait until this node has applied that, but no longer than the lease lasts.
+        """Release the claim, and wait until this node has applied the release, but no longer than the lease lasts.
 
         Cancelling stops the waiting, not the release.
         """
@@ -234,11 +234,11 @@ class Claim:
                 async with asyncio.timeout(seconds_left):
                     await releasing
 
-    def settle(self) -> None:
-        """Mark it as released: later losses do not count."""
+    def mark_released(self) -> None:
+        """Mark the claim as released: later losses do not count."""
         if self.is_lost and not self._is_lost:  # it was lost while the event loop was blocked
             self._count_lost()
-        self.is_wanted = False
+        self.is_active = False
         if self._watching is not None:
             self._watching.cancel()
 
@@ -256,8 +256,8 @@ class Claims:
         self._answer_timeout = answer_timeout
         self._session_ttl = session_ttl
         self.loop = asyncio.get_running_loop()
-        self._slices = Slices(self.loop)
-        self._losses = Slices(self.loop)  # separate, so that losses never wait for other work (rule L1)
+        self._slices = JobQueue(self.loop)
+        self._losses = JobQueue(self.loop)  # separate, so that losses never wait for other work (rule L1)
         self._numbers = itertools.count(1)
         self._claims: dict[int, Claim] = {}
         self._held = 0  # how many of `_claims` have their lock
@@ -265,7 +265,7 @@ class Claims:
         self._empty = asyncio.Event()  # set when `_claims` becomes empty
         self._is_closing = False
         self._leases = Leases()
-        self._unrenewed: OrderedDict[int, Claim] = OrderedDict()  # held; in the order of `held_at`
+        self._unrenewed: OrderedDict[int, Claim] = OrderedDict()  # held, and not watched yet; oldest first
         self._renewing: asyncio.Future[None] | None = None
         self._renewal_sent_at = 0.0
         self._awaiting_renewal: list[asyncio.Future[None]] = []
@@ -274,7 +274,7 @@ class Claims:
         self._checked_ttl = 0.0  # the shortest `ttl` at the last check
         self._check_at = math.inf  # when the next check is due
         self._delay_s = 0.0
-        """By how much timers of this event loop are late. On a busy machine it can be several seconds."""
+        """The expected delay of this event loop's timers. On a busy machine it can be several seconds."""
         self._late_s = 0.0  # by how much the last check was late
         self._watch_node()
 
@@ -303,17 +303,17 @@ class Claims:
                 ) from error
             if claim.releasing is not None:  # until its release, this claim could be named as the holder
                 await asyncio.wait([claim.releasing], timeout=_HOLDERS_TIMEOUT_S)
-            reason = await self._reason(name)
+            reason = await self._timeout_reason(name)
             raise LockTimeoutError(f"{what} was not acquired in {timeout:g} s{reason}") from error
         raise NodeClosedError(f"{what} was not acquired: this node is closed", False)
 
-    async def _reason(self, name: str) -> str:
+    async def _timeout_reason(self, name: str) -> str:
         """Return why a lock was not acquired, as part of an error message: its holders, if they are known in time."""
         if self._core.leadership[2] is None:
             return f": {NO_LEADER}"
         try:
             async with asyncio.timeout(_HOLDERS_TIMEOUT_S):
-                held = [str(holder_from_core(row)) for row in await self._core.locks(_HOLDERS_NAMED, name)]
+                held = [str(holder_from_core(row)) for row in await self._core.locks(_HOLDERS_SHOWN_MAX, name)]
         except (TimeoutError, RaftError):
             return ", and no node has answered who holds it"
         return f": held by {' and '.join(held)}" if held else ""
@@ -323,25 +323,25 @@ class Claims:
 
     async def _acquire(self, claim: Claim, name: str, permits: int, *, may_wait: bool) -> Claim:
         outcome: asyncio.Future[int] = self.loop.create_future()
-        self._ask(claim, name, permits, outcome)
+        self._send_acquire(claim, name, permits, outcome)
         try:
             token = await outcome
             if not token and not may_wait:
                 raise TimeoutError
-            enough_s = max(claim.ttl * _LEFT_AT_FIRST, min(self._delay_s, claim.ttl / 2))
-            while not token or claim.seconds_left() <= enough_s:
+            required_s = max(claim.ttl * _INITIAL_LEASE_FRACTION, min(self._delay_s, claim.ttl / 2))
+            while not token or claim.seconds_left() <= required_s:
                 if token:
                     # The claim may have expired meanwhile. A renewal extends every claim that is still in the table.
                     await self._next_renewal()
-                    self._enter(claim)
-                    enough_s /= 2
+                    self._add_to_lease(claim)
+                    required_s /= 2
                 token = await self.table.wait_granted(claim.number)
             if self._is_closing:
                 raise LockLostError("this node is closed")
         except BaseException:
             self.drop(claim)
             raise
-        claim.token, claim.held_at = token, _clock.steady()
+        claim.token, claim.acquired_at = token, _clock.steady()
         self._held += 1
         self._unrenewed[claim.number] = claim
         return claim
@@ -359,16 +359,16 @@ class Claims:
         if watching is None:
             watching = self.table.wait_holders(name, [seen] if seen else [])
             self._watching[name, seen] = watching
-            watching.add_done_callback(functools.partial(self._watched, (name, seen)))
+            watching.add_done_callback(functools.partial(self._on_watch_done, (name, seen)))
         return await asyncio.shield(watching)
 
-    def _watched(self, what: tuple[str, int], watching: asyncio.Future[Any]) -> None:
-        del self._watching[what]
+    def _on_watch_done(self, key: tuple[str, int], watching: asyncio.Future[Any]) -> None:
+        del self._watching[key]
         _is_applied(watching)
 
     def drop(self, claim: Claim) -> asyncio.Future[None] | None:
         """Release a claim without waiting for the result. May be called again."""
-        claim.settle()
+        claim.mark_released()
         if self._claims.pop(claim.number, None) is None:
             return None  # its `acquire` is under way, or it was dropped before
         self._unrenewed.pop(claim.number, None)
@@ -379,7 +379,7 @@ class Claims:
             self._empty.set()
         return self._release(claim)
 
-    def give_up_own(self) -> list[str]:
+    def release_own(self) -> list[str]:
         """Release the locks of the current task, which is about to close the node, and return their names.
 
         The task is not cancelled, since that would interrupt the closing.
@@ -398,13 +398,13 @@ class Claims:
             return
         self._is_closing = True
         claims = list(self._claims.values())
-        self._slices.add(claim.lose if claim.token else functools.partial(self.drop, claim) for claim in claims)
+        self._slices.add(claim.mark_lost if claim.token else functools.partial(self.drop, claim) for claim in claims)
         if self._claims:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(seconds):
                     await self._empty.wait()
 
-    def keep(self) -> None:
+    def keep_until_expiry(self) -> None:
         """Keep a closing client's locks until they expire, if their bodies still run. Closing would free them."""
         if self._claims and self._core.stopped is None:
             self.table.keep_session()
@@ -419,15 +419,17 @@ class Claims:
         ahead_ns: int = self._core.status()["clock_ahead_ns"]
         return ahead_ns
 
-    def stall(self, ttl: float) -> str:
+    def describe_stall(self, ttl: float) -> str:
         """If a blocked event loop explains the loss of a lock with this `ttl`, return a text that says so, else "".
 
         The text is appended to the error and to the log line.
         """
-        still_s = max(self._late_s, _clock.steady() - self._check_at)
-        if still_s < ttl / 2:
+        stalled_s = max(self._late_s, _clock.steady() - self._check_at)
+        if stalled_s < ttl / 2:
             return ""
-        return f": the event loop did not run for {still_s:.3g} s; call what blocks it in a thread (asyncio.to_thread)"
+        return (
+            f": the event loop did not run for {stalled_s:.3g} s; call what blocks it in a thread (asyncio.to_thread)"
+        )
 
     def count_lost(self, what: str, cause: str) -> None:
         """Count and log a lock that was lost while its body ran. Locks of a closing node do not count."""
@@ -438,40 +440,40 @@ class Claims:
 
     # Commands for the cluster's table
 
-    def _ask(self, claim: Claim, name: str, permits: int, outcome: asyncio.Future[int]) -> None:
+    def _send_acquire(self, claim: Claim, name: str, permits: int, outcome: asyncio.Future[int]) -> None:
         """Send `acquire`; `outcome` receives the token, or 0 while the claim waits. May be repeated with the same
         number.
         """
-        claim.asked_at = _clock.steady()
+        claim.requested_at = _clock.steady()
         answer = self.table.acquire(name, claim.number, permits, claim.ttl, claim.note)
-        answer.add_done_callback(functools.partial(self._answered, claim, name, permits, outcome))
+        answer.add_done_callback(functools.partial(self._on_acquire_done, claim, name, permits, outcome))
 
-    def _answered(
+    def _on_acquire_done(
         self, claim: Claim, name: str, permits: int, outcome: asyncio.Future[int], answer: asyncio.Future[int]
     ) -> None:
         if answer.cancelled():  # because the event loop has ended
             return
         error = answer.exception()
         if error is None or isinstance(error, AppliedWithoutResultError):
-            self._extend(claim.asked_at)
+            self._extend(claim.requested_at)
         if isinstance(error, OutcomeUnknownError):  # the release makes sure that no claim is left
             error = NotCommittedError(f"{claim.what} was not acquired: {error}")
             self._release(claim)
-        if not claim.is_wanted:
+        if not claim.is_active:
             self._release(claim)  # only now: a release sent earlier could be applied before the `acquire`
             return
         if isinstance(error, AppliedWithoutResultError):
             # The result was lost, for example because the node to which a client was connected has failed. Repeating
             # the command for the same claim returns the current state of the lock.
             try:
-                return self._ask(claim, name, permits, outcome)
-            except RaftError as ended:
-                error = ended
+                return self._send_acquire(claim, name, permits, outcome)
+            except RaftError as send_error:
+                error = send_error
         if error is None:
             self._claims[claim.number] = claim
             self._empty.clear()
-            self._enter(claim)
-            if claim.lease is not None and _clock.steady() > claim.asked_at + claim.lease.length_s:
+            self._add_to_lease(claim)
+            if claim.lease is not None and _clock.steady() > claim.requested_at + claim.lease.length_s:
                 # The claim may have expired before the newest renewal, whose answer can overtake this one.
                 self._leases.leave(claim.lease, claim)
                 claim.lease = None
@@ -491,9 +493,9 @@ class Claims:
 
     # Leases
 
-    def _enter(self, claim: Claim) -> None:
+    def _add_to_lease(self, claim: Claim) -> None:
         """Add the claim to the lease of its `ttl`, which counts from the newest command known to be applied."""
-        if not claim.is_wanted:
+        if not claim.is_active:
             return  # the node closes
         if claim.lease is not None:
             self._leases.leave(claim.lease, claim)
@@ -510,8 +512,8 @@ class Claims:
             self._next_check = None
         now = _clock.steady()
         self._late_s = now - self._check_at
-        self._delay_s = max(self._delay_s * _DELAY_KEPT, self._late_s)
-        self._lose(self._leases.run_out())
+        self._delay_s = max(self._delay_s * _DELAY_DECAY, self._late_s)
+        self._mark_claims_lost(self._leases.pop_expired())
         shortest_ttl = self._leases.shortest_ttl
         if len(self._claims) > self._held:
             # Renewals keep waiting claims in line, even after their lease has expired on this node.
@@ -520,14 +522,14 @@ class Claims:
             self._check_at = math.inf
             return
         if self._unrenewed:
-            self._slices.add(self._renewed_since())
+            self._slices.add(self._watch_jobs())
         if now >= self._renewal_due_at(shortest_ttl):
             with contextlib.suppress(RaftError):  # the node has ended, which `_watch_node` handles
                 self._renew()
         self._checked_ttl = shortest_ttl
         pause_s = min(_CHECK_INTERVAL_S, shortest_ttl / _CHECKS_PER_TTL)
         self._check_at = now + pause_s
-        # Without the context of the task that has acquired the first lock: losses of all locks are logged from here.
+        # An empty context: `_check` logs the losses of all locks, so it must not inherit that of one lock's task.
         self._next_check = self.loop.call_later(pause_s, self._check, context=contextvars.Context())
 
     def _renewal_due_at(self, shortest_ttl: float) -> float:
@@ -540,14 +542,14 @@ class Claims:
         pause_s = max(shortest_ttl / 3 - self._delay_s, shortest_ttl / _CHECKS_PER_TTL)
         return renewed_at + max(pause_s, 2 * (self._renewal_sent_at - renewed_at))
 
-    def _renewed_since(self) -> Iterator[Callable[[], None]]:
+    def _watch_jobs(self) -> Iterator[Callable[[], None]]:
         """Yield a job that starts `Claim.watch` for each claim that was renewed since it got its lock.
 
         A lock that is released before its first renewal is never watched.
         """
         while self._unrenewed:
             claim = next(iter(self._unrenewed.values()))
-            if claim.held_at >= self._leases.renewed_at:
+            if claim.acquired_at >= self._leases.renewed_at:
                 return
             del self._unrenewed[claim.number]
             yield claim.watch
@@ -555,9 +557,9 @@ class Claims:
     def _renew(self) -> None:
         self._renewal_sent_at = sent_at = _clock.steady()
         self._renewing = self.table.renew()
-        self._renewing.add_done_callback(functools.partial(self._renewed, sent_at))
+        self._renewing.add_done_callback(functools.partial(self._on_renewal_done, sent_at))
 
-    def _renewed(self, sent_at: float, renewing: asyncio.Future[None]) -> None:
+    def _on_renewal_done(self, sent_at: float, renewing: asyncio.Future[None]) -> None:
         if self._renewing is renewing:
             self._renewing = None
         if _is_applied(renewing):
@@ -567,7 +569,7 @@ class Claims:
 
     async def _next_renewal(self) -> None:
         """Wait for the next renewal. All claims that need one at this time share it."""
-        if self._renewing is None or _clock.steady() > self._renewal_sent_at + _SHARED_FOR_S:
+        if self._renewing is None or _clock.steady() > self._renewal_sent_at + _RENEWAL_SHARE_WINDOW_S:
             self._renew()
         waiter: asyncio.Future[None] = self.loop.create_future()
         self._awaiting_renewal.append(waiter)
@@ -575,12 +577,12 @@ class Claims:
 
     def _extend(self, sent_at: float) -> None:
         """Extend the leases: a command sent at `sent_at` is applied, and has renewed every claim in the table."""
-        self._lose(self._leases.extend(sent_at))
+        self._mark_claims_lost(self._leases.extend(sent_at))
 
-    def _lose(self, over: Iterable[Lease]) -> None:
+    def _mark_claims_lost(self, expired: Iterable[Lease]) -> None:
         """Mark the held claims of these leases as lost. Waiting claims last as long as the cluster's table has them."""
-        for lease in over:
-            self._losses.add(_held_under(lease))
+        for lease in expired:
+            self._losses.add(_loss_jobs(lease))
 
     def _watch_node(self, change: asyncio.Future[None] | None = None) -> None:
         """Mark all locks as lost when the node ends, because its next start can release them before they expire."""
@@ -588,14 +590,15 @@ class Claims:
             with contextlib.suppress(RaftError):
                 self._core.wait_leadership(self._core.leadership[0]).add_done_callback(self._watch_node)
                 return
-        self._slices.add([claim.lose for claim in self._claims.values() if claim.token])
+        self._slices.add([claim.mark_lost for claim in self._claims.values() if claim.token])
 
 
-def _held_under(lease: Lease) -> Iterator[Callable[[], None]]:
+def _loss_jobs(lease: Lease) -> Iterator[Callable[[], None]]:
+    """Empty `lease`, and yield a job for each of its held claims that marks the claim as lost."""
     while lease.claims:
         _, claim = lease.claims.popitem()
         if claim.token and claim.lease is lease:
-            yield claim.lose
+            yield claim.mark_lost
 
 
 def _wake(waiter: asyncio.Future[None]) -> None:
@@ -610,7 +613,7 @@ def _is_applied(future: asyncio.Future[Any]) -> bool:
     )
 
 
-_CLIENTS: Final = 1 << 63
+_CLIENT_ID_MIN: Final = 1 << 63
 """The lowest id of a client."""
 
 
@@ -636,7 +639,7 @@ class LockHolder:
     @property
     def is_client(self) -> bool:
         """Whether the holder is a client, not a node."""
-        return self.holder >= _CLIENTS
+        return self.holder >= _CLIENT_ID_MIN
 
     @property
     def who(self) -> str:
@@ -645,7 +648,7 @@ class LockHolder:
 
     def __str__(self) -> str:
         """Say who holds it, why, and for how long: "node 3 ('import of 2026-12-20') for 12 s"."""
-        why = f" ({shown(self.note)})" if self.note else ""
+        why = f" ({safe_repr(self.note)})" if self.note else ""
         return f"{self.who}{why}" + ("" if self.held_s is None else f" for {self.held_s:.3g} s")
 
 
@@ -657,7 +660,7 @@ def holder_from_core(held: tuple[str, int, int, int | None, int, str]) -> LockHo
 
 
 def default_note() -> str:
-    """Return the host and the id of this process."""
+    """Return the machine's host name and the id of this process."""
     return f"{_host()}, process {os.getpid()}"
 
 
@@ -677,7 +680,7 @@ def check_name(name: Any) -> str:
     with contextlib.suppress(UnicodeEncodeError):  # half of a surrogate pair
         if isinstance(name, str) and 1 <= len(name.encode()) <= _NAME_BYTES_MAX:
             return name
-    raise ConfigError(f"name = {shown(name)}: it must be 1 to {_NAME_BYTES_MAX} bytes of text in UTF-8")
+    raise ConfigError(f"name = {safe_repr(name)}: it must be 1 to {_NAME_BYTES_MAX} bytes of text in UTF-8")
 
 
 def check_note(note: Any) -> str:
@@ -687,12 +690,12 @@ def check_note(note: Any) -> str:
     with contextlib.suppress(UnicodeEncodeError):
         if isinstance(note, str) and len(note.encode()) <= _NAME_BYTES_MAX:
             return note
-    raise ConfigError(f"note = {shown(note)}: it must be at most {_NAME_BYTES_MAX} bytes of text in UTF-8")
+    raise ConfigError(f"note = {safe_repr(note)}: it must be at most {_NAME_BYTES_MAX} bytes of text in UTF-8")
 
 
 def check_permits(permits: Any) -> int:
     if not isinstance(permits, int) or isinstance(permits, bool) or not 1 <= permits < 2**32:
-        raise ConfigError(f"permits = {shown(permits)}: it must be a whole number, 1 or more")
+        raise ConfigError(f"permits = {safe_repr(permits)}: it must be a whole number, 1 or more")
     return permits
 
 
@@ -703,5 +706,7 @@ def check_ttl(ttl: Any) -> float:
 def check_seconds(argument: str, value: Any, *, least: float, most: float) -> float:
     """Return `value` as a float if it is within the limits."""
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not least <= value <= most:
-        raise ConfigError(f"{argument} = {shown(value)}: it must be a number of seconds, from {least:g} to {most:g}")
+        raise ConfigError(
+            f"{argument} = {safe_repr(value)}: it must be a number of seconds, from {least:g} to {most:g}"
+        )
     return float(value)

@@ -25,11 +25,11 @@ class Grant:
     """A held lock, as `async with` returns it: its fencing token, and whether it was lost."""
 
     def __init__(self, name: str, claim: Claim, body: Body) -> None:
-        """`claim` has the lock."""
+        """`claim` must hold the lock."""
         self._name = name
         self._claim = claim
         self._body = claim.body = body
-        claim.on_lost = self._lost
+        claim.on_lost = self._on_lost
 
     @property
     def name(self) -> str:
@@ -68,7 +68,7 @@ class Grant:
     def __repr__(self) -> str:
         return f"<aioraft.Grant {self._name!r} token={self.token}{' lost' if self.lost else ''}>"
 
-    def _lost(self) -> None:
+    def _on_lost(self) -> None:
         self._body.cancel(f"{self._claim.what} is lost")
 
     def _give_up(self) -> None:
@@ -143,7 +143,7 @@ class Lock:
         """Release the lock. Return whether the body was cancelled by `Election.resign`."""
         # Usually the grant of the current task. But an exit stack may be closed by another task than the one that
         # filled it.
-        grant = next((grant for grant in reversed(self._grants) if grant._body.is_here), self._grants[-1])
+        grant = next((grant for grant in reversed(self._grants) if grant._body.is_current_task), self._grants[-1])
         self._grants.remove(grant)
         was_lost = grant.lost
         was_cancelled = grant._body.leave(kind)
@@ -155,7 +155,7 @@ class Lock:
         return was_cancelled
 
 
-_KIND = "election"
+_ELECTION_KIND = "election"
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -180,7 +180,7 @@ class LeaderChanges(AsyncIterator["Leader | None"]):
     def __init__(self, claims: Claims, name: str) -> None:
         self._claims = claims
         self._name = name
-        self._seen: int | None = None  # the last leader's token; 0 if there was none
+        self._last_token: int | None = None  # the last leader's token; 0 if there was none
 
     def __aiter__(self) -> LeaderChanges:
         return self
@@ -188,10 +188,10 @@ class LeaderChanges(AsyncIterator["Leader | None"]):
     async def __anext__(self) -> Leader | None:
         """Wait until the leader is not the one that was returned last, and return the new one."""
         try:
-            holders = await self._claims.wait_holders(f"{_KIND}:{self._name}", self._seen)
+            holders = await self._claims.wait_holders(f"{_ELECTION_KIND}:{self._name}", self._last_token)
         except NodeClosedError:
             raise StopAsyncIteration from None
-        self._seen = holders[0][1] if holders else 0
+        self._last_token = holders[0][1] if holders else 0
         return Leader(*holders[0]) if holders else None
 
 
@@ -213,7 +213,7 @@ class Election:
     def __init__(self, claims: Callable[[], Claims], name: str, *, ttl: float, note: str | None = None) -> None:
         """`ttl` is in seconds."""
         self._get_claims = claims
-        self._lock = Lock(claims, _KIND, name, permits=1, ttl=ttl, timeout=None, note=note)
+        self._lock = Lock(claims, _ELECTION_KIND, name, permits=1, ttl=ttl, timeout=None, note=note)
         self._has_left = asyncio.Event()
 
     @property

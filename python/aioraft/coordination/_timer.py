@@ -24,7 +24,7 @@ from .._errors import (
     NodeClosedError,
     RaftError,
     ReentrantCallError,
-    shown,
+    safe_repr,
 )
 from .._pacing import Body, paced_calls
 from ._clock import steady_ns
@@ -32,7 +32,7 @@ from ._holders import Claim, Claims, default_note
 
 __all__ = ["Cron", "Interval", "Missed", "Schedule", "Tick", "Timer"]
 
-_SECOND: Final = 10**9
+_SECOND_NS: Final = 10**9
 
 
 class Schedule(Protocol):
@@ -62,7 +62,7 @@ class Interval:
     ticks_at_once = True
 
     def __init__(self, seconds: float) -> None:
-        self._step = max(1, round(seconds * _SECOND))
+        self._step = max(1, round(seconds * _SECOND_NS))
 
     def after(self, last: int) -> int:
         return last + self._step
@@ -91,25 +91,25 @@ class Cron:
             self.after(time.time_ns())
         except cronsim.CronSimError as error:
             raise ConfigError(
-                f"cron({shown(expression)}): {error}; it takes minute, hour, day of the month, month and day of the "
-                "week, such as '*/5 * * * *'"
+                f"cron({safe_repr(expression)}): {error}; it takes minute, hour, day of the month, month and day of "
+                "the week, such as '*/5 * * * *'"
             ) from error
 
     def after(self, last: int) -> int:
         for found in self._cronsim(self._expression, self._at(last)):
-            tick = round(found.timestamp()) * _SECOND
+            tick = round(found.timestamp()) * _SECOND_NS
             if tick > last:  # in the repeated hour after daylight saving time, cronsim may return a past time
                 return tick
-        raise ConfigError(f"cron({shown(self._expression)}): there is no such day within 50 years")
+        raise ConfigError(f"cron({safe_repr(self._expression)}): there is no such day within 50 years")
 
     def newest(self, last: int, now: int) -> int:
         # In reverse, cronsim begins with the tick before its argument.
-        found = next(self._cronsim(self._expression, self._at(now + _SECOND), reverse=True), None)
-        newest = 0 if found is None else round(found.timestamp()) * _SECOND
+        found = next(self._cronsim(self._expression, self._at(now + _SECOND_NS), reverse=True), None)
+        newest = 0 if found is None else round(found.timestamp()) * _SECOND_NS
         return newest if newest > last else self.after(last)
 
     def _at(self, moment: int) -> datetime.datetime:
-        return datetime.datetime.fromtimestamp(moment // _SECOND, self._tz)
+        return datetime.datetime.fromtimestamp(moment // _SECOND_NS, self._tz)
 
 
 Missed: TypeAlias = Literal["skip", "run"]
@@ -127,25 +127,25 @@ _KEEP_S: Final = 60.0
 _KEEP_LONG_S: Final = 30 * 86_400.0
 
 
-# If the last tick is ahead of the date (the wall clock) by no more than this, the timer waits for the date to reach the
-# tick: clocks differ a little, and are set back a little.
-_AHEAD_MAX: Final = 60 * _SECOND
+# If the last tick is ahead of the wall clock by no more than this, the timer waits for the clock to reach the tick.
+# Small differences between clocks, and small corrections, are normal.
+_AHEAD_MAX_NS: Final = 60 * _SECOND_NS
 
 
 class _Record:
     """The last tick that was claimed under one name. In the cluster's table it only grows (rule L2 in
     docs/internals.md).
 
-    If the date (the wall clock) is set back, the timer continues in a new record until the date has reached that last
+    If the wall clock is set back, the timer continues in a new record until the clock has reached that last
     tick again. Ticks that have run already must not run again. So each tick of the new record carries a number,
-    `worked_s`: all ticks in that many seconds before the former record's last tick have run. The number is stored in
+    `covered_s`: all ticks in that many seconds before the former record's last tick have run. The number is stored in
     the nanoseconds of the tick's time, which are otherwise 0, because `cron` ticks at whole seconds.
     """
 
     def __init__(self, claim: Claim) -> None:
         self.claim = claim
         self.last = 0
-        self.follows = 0
+        self.previous_last = 0
         """The last tick of the former record, if this is a new one."""
 
 
@@ -219,18 +219,18 @@ class Timer(AsyncIterator[Tick]):
         self._claims = claims
         self._name = name
         self._schedule = schedule
-        self._makes_up = missed == "run"
+        self._runs_missed = missed == "run"
         self._ttl = ttl
-        self._keep_ns = _keep_ns(schedule, makes_up=self._makes_up)
-        # Empty unless this node has the timer's lock, which is that of the first record.
+        self._keep_ns = _keep_ns(schedule, runs_missed=self._runs_missed)
+        # Empty unless this node holds the timer's lock. Each record has a lock, and the first record's is the timer's.
         self._records: list[_Record] = []
         self._is_lost = asyncio.Event()
-        self._is_asked = False
+        self._has_waiter = False
         self._body: Body | None = None
-        self._idle: asyncio.TimerHandle | None = None
+        self._idle_timer: asyncio.TimerHandle | None = None
         self._now = (0, 0)  # replicated time, and this machine's clock at that moment
-        # Set by `_note`: the tick since which this node has run all ticks, and the date when `steady_ns` was 0.
-        self._worked: tuple[int, int] | None = None
+        # Set by `_record_run`: the tick since which this node has run all ticks, and wall-clock time minus `steady_ns`.
+        self._unbroken_run: tuple[int, int] | None = None
 
     @property
     def name(self) -> str:
@@ -249,61 +249,61 @@ class Timer(AsyncIterator[Tick]):
         If this is cancelled, another node takes over at once, and the next call waits in line again. A tick that was
         just being claimed is then treated as if its node had died: see `missed`.
         """
-        if self._is_asked:
+        if self._has_waiter:
             raise ReentrantCallError(f"two tasks wait for the timer {self._name!r} at once: make one for each")
-        self._is_asked = True
-        self._rest(None)
+        self._has_waiter = True
+        self._set_idle_timeout(None)
         try:
             while True:
                 with contextlib.suppress(LockLostError):
                     tick = await self._next()
                     if not tick.lost:  # the lock can be lost while the cluster's answer is on its way
-                        self._rest(self._ttl)
+                        self._set_idle_timeout(self._ttl)
                         return tick
-                self._let_go()
+                self._release()
         except NodeClosedError:
             raise StopAsyncIteration from None
         except BaseException:
-            self._let_go()
+            self._release()
             raise
         finally:
-            self._is_asked = False
+            self._has_waiter = False
 
     async def _next(self) -> Tick:
         if not self._records:
             self._is_lost.clear()
-            undone = await self._open(f"{self._schedule.kind}:{self._name}", 0)
-            if undone is not None:
-                return undone
+            unfinished = await self._open_record(f"{self._schedule.kind}:{self._name}", 0)
+            if unfinished is not None:
+                return unfinished
         while True:
-            undone = await self._follow_date()
-            if undone is not None:
-                return undone
-            record, due = self._due()
-            if await self._is_time(due):
-                token, _ = await self._ask(record, due)
+            unfinished = await self._follow_wall_clock()
+            if unfinished is not None:
+                return unfinished
+            record, due = self._next_due()
+            if await self._is_due_or_sleep(due):
+                token, _ = await self._claim_tick(record, due)
                 if record.last == due:  # claimed: the tick is due by the cluster's time, too
-                    self._note(due)
+                    self._record_run(due)
                     return Tick(self, record.claim, due, token, self._scheduled(due))
 
-    async def _open(self, lock: str, worked_s: int) -> Tick | None:
+    async def _open_record(self, lock: str, covered_s: int) -> Tick | None:
         """Acquire the lock of a record; return its last tick if that must run again."""
         claim = await self._claims.acquire(f"the timer {self._name!r}", lock, 1, self._ttl, None, default_note())
         claim.is_idle = True  # until a tick begins
         record = _Record(claim)
         self._records.append(record)
-        if len(self._records) == 1:  # the other records' locks are lost with it
+        if len(self._records) == 1:  # the other records' locks are lost together with the first one
             # A weak reference, so that `__del__` can release the lock when the program drops the timer.
-            claim.on_lost = functools.partial(_call, weakref.WeakMethod(self._lost))
-        token, is_done = await self._ask(record, 0)
-        if self._makes_up and token and not is_done:
+            claim.on_lost = functools.partial(_call_weak, weakref.WeakMethod(self._on_lost))
+        token, is_done = await self._claim_tick(record, 0)
+        if self._runs_missed and token and not is_done:
             return Tick(self, claim, record.last, token, self._scheduled(record.last))
         if not record.last and not self._schedule.ticks_at_once:
             # Record when the timer began. If this node fails, the next holder then knows which ticks were missed.
-            await self._ask(record, self._time() // _SECOND * _SECOND + worked_s, is_done=True)
+            await self._claim_tick(record, self._time() // _SECOND_NS * _SECOND_NS + covered_s, is_done=True)
         return None
 
-    async def _ask(self, record: _Record, at: int, *, is_done: bool = False) -> tuple[int, bool]:
+    async def _claim_tick(self, record: _Record, at: int, *, is_done: bool = False) -> tuple[int, bool]:
         """Claim the tick `at` if it is due. Return the token of the last claimed tick, and whether it is done.
 
         `is_done` marks the tick `at` as done at once, because there is no work to do.
@@ -318,35 +318,35 @@ class Timer(AsyncIterator[Tick]):
                 continue  # no other node can have claimed the tick, so a repeated command only returns the result
             self._now = (now, steady_ns())
             return token, was_done
-        raise self._gone()
+        raise self._lost_error()
 
-    def _due(self) -> tuple[_Record, int]:
+    def _next_due(self) -> tuple[_Record, int]:
         """Return the record in which to claim the next tick, and that tick."""
-        for before, record in reversed(list(itertools.pairwise(self._records))):
-            worked_s = record.last % _SECOND
+        for previous, record in reversed(list(itertools.pairwise(self._records))):
+            covered_s = record.last % _SECOND_NS
             due = self._tick_after(record.last)
-            if due < self._scheduled(before.last) - worked_s * _SECOND:
-                return record, due + worked_s
+            if due < self._scheduled(previous.last) - covered_s * _SECOND_NS:
+                return record, due + covered_s
         return self._records[0], self._tick_after(self._records[0].last)
 
     def _tick_after(self, last: int) -> int:
         if not last:
             return self._time()
-        return self._schedule.after(last) if self._makes_up else self._schedule.newest(last, self._time())
+        return self._schedule.after(last) if self._runs_missed else self._schedule.newest(last, self._time())
 
     def _scheduled(self, at: int) -> int:
-        return at if self._schedule.is_replicated else at // _SECOND * _SECOND
+        return at if self._schedule.is_replicated else at // _SECOND_NS * _SECOND_NS
 
     def _time(self) -> int:
         """Return the current time of the schedule, as far as it is known here."""
         if not self._schedule.is_replicated:
             return time.time_ns() - self._claims.clock_ahead_ns()
-        now, told_at = self._now
-        return now + steady_ns() - told_at
+        now, received_at = self._now
+        return now + steady_ns() - received_at
 
-    async def _is_time(self, due: int) -> bool:
+    async def _is_due_or_sleep(self, due: int) -> bool:
         """Return True if the tick is due. Otherwise sleep until it is, at most `_LOOK_INTERVAL_S`, and return False:
-        the caller must compute the tick again, because the date may have been set meanwhile.
+        the caller must compute the tick again, because the wall clock may have been set meanwhile.
 
         Raises `LockLostError` as soon as the lock is lost.
         """
@@ -356,91 +356,99 @@ class Timer(AsyncIterator[Tick]):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(min(seconds, _LOOK_INTERVAL_S)):
                 await self._is_lost.wait()
-                raise self._gone()
+                raise self._lost_error()
         return False
 
-    # Corrections of the date
+    # Corrections of the wall clock
 
-    async def _follow_date(self) -> Tick | None:
-        """If the last tick is ahead of the date, continue in a new record. Return the last tick there if it must run
-        again.
+    async def _follow_wall_clock(self) -> Tick | None:
+        """If the last tick is ahead of the wall clock, continue in a new record. Return that record's last tick if it
+        must run again.
         """
         if self._schedule.is_replicated:
             return None
-        while any(record.follows != before.last for before, record in itertools.pairwise(self._records)):
-            self._claims.drop(self._records.pop().claim)  # the date has reached the last tick of the former record
-        while self._records[-1].last > self._time() + _AHEAD_MAX:
-            before = self._records[-1].last
-            worked_s = 0 if self._worked is None else (before - self._worked[0]) // _SECOND
-            self._worked = None
+        while any(record.previous_last != previous.last for previous, record in itertools.pairwise(self._records)):
+            self._claims.drop(self._records.pop().claim)  # the clock has reached the previous record's last tick
+        while self._records[-1].last > self._time() + _AHEAD_MAX_NS:
+            previous = self._records[-1].last
+            covered_s = 0 if self._unbroken_run is None else (previous - self._unbroken_run[0]) // _SECOND_NS
+            self._unbroken_run = None
             lasts = ",".join(str(record.last) for record in self._records)
             suffix = hashlib.blake2b(lasts.encode(), digest_size=8).hexdigest()
-            undone = await self._open(f"{self._schedule.kind}:{self._name}@{suffix}", min(worked_s, _SECOND - 1))
-            self._records[-1].follows = before
-            if undone is not None:
-                return undone
+            unfinished = await self._open_record(
+                f"{self._schedule.kind}:{self._name}@{suffix}", min(covered_s, _SECOND_NS - 1)
+            )
+            self._records[-1].previous_last = previous
+            if unfinished is not None:
+                return unfinished
         return None
 
-    def _note(self, due: int) -> None:
-        """Record the tick since which this node has run every tick, without a jump of the date."""
+    def _record_run(self, due: int) -> None:
+        """Record the tick since which this node has run every tick, without a jump of the wall clock."""
         epoch = self._time() - steady_ns()
-        first = due if self._worked is None or epoch > self._worked[1] + _AHEAD_MAX else self._worked[0]
-        self._worked = (first, epoch)
+        first = (
+            due
+            if self._unbroken_run is None or epoch > self._unbroken_run[1] + _AHEAD_MAX_NS
+            else self._unbroken_run[0]
+        )
+        self._unbroken_run = (first, epoch)
 
-    def _gone(self) -> LockLostError:
+    def _lost_error(self) -> LockLostError:
         return LockLostError(f"the timer {self._name!r} was taken over by another node")
 
     # The work at a tick
 
     def _begin(self, claim: Claim, body: Body) -> None:
-        self._rest(None)
+        self._set_idle_timeout(None)
         self._body = body
         claim.is_idle = False
         if claim.is_lost:
-            self._lost()
+            self._on_lost()
 
     async def _end(self, claim: Claim, at: int, kind: type[BaseException] | None) -> bool:
         body, self._body = self._body, None
         was_cancelled = body is not None and body.leave(kind)
         if not claim.is_lost:
             claim.is_idle = True
-        goes_on = False
+        continues = False
         try:
             # After a loss, the tick belongs to the next node, which may be working on it by now.
             if not claim.is_lost and (kind is None or issubclass(kind, Exception)):
                 with contextlib.suppress(TimeoutError, RaftError):
                     async with asyncio.timeout(claim.seconds_left()):
                         await self._claims.table.finish_tick(claim.number, at)
-                goes_on = kind is None
+                continues = kind is None
         finally:
-            if goes_on:
-                self._rest(self._ttl)
+            if continues:
+                self._set_idle_timeout(self._ttl)
             else:
-                self._let_go()  # the program probably leaves its `async for`: let another node take over at once
+                self._release()  # the program probably leaves its `async for`: let another node take over at once
         return was_cancelled
 
     # The lock behind the timer
 
-    def _lost(self) -> None:
+    def _on_lost(self) -> None:
         self._is_lost.set()
         if self._body is not None:
             self._body.cancel(f"the timer {self._name!r} was taken over by another node")
-        elif not self._is_asked:
-            self._let_go()
+        elif not self._has_waiter:
+            self._release()
 
-    def _rest(self, seconds: float | None) -> None:
+    def _set_idle_timeout(self, seconds: float | None) -> None:
         """Release the lock if the next tick is not requested within `seconds`, because then the program has left its
         `async for`. None cancels such a release.
         """
-        if self._idle is not None:
-            self._idle.cancel()
-            self._idle = None
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
         if seconds is not None and self._records:
-            self._idle = asyncio.get_running_loop().call_later(seconds, _call, weakref.WeakMethod(self._leave))
+            self._idle_timer = asyncio.get_running_loop().call_later(
+                seconds, _call_weak, weakref.WeakMethod(self._release_idle)
+            )
 
-    def _leave(self) -> None:
+    def _release_idle(self) -> None:
         """Release the lock while no body runs, which does not count as a loss."""
-        self._worked = None
+        self._unbroken_run = None
         while self._records:
             self._records.pop().claim.give_up()
 
@@ -450,20 +458,20 @@ class Timer(AsyncIterator[Tick]):
             with contextlib.suppress(RuntimeError):  # the event loop is closed
                 self._claims.loop.call_soon_threadsafe(record.claim.give_up)  # garbage is collected on any thread
 
-    def _let_go(self) -> None:
-        self._worked = None
+    def _release(self) -> None:
+        self._unbroken_run = None
         while self._records:
             self._claims.drop(self._records.pop().claim)
 
 
-def _call(method: weakref.WeakMethod[Callable[[], None]]) -> None:
+def _call_weak(method: weakref.WeakMethod[Callable[[], None]]) -> None:
     """Call a method, if its object still exists."""
-    there = method()
-    if there is not None:
-        there()
+    bound = method()
+    if bound is not None:
+        bound()
 
 
-def _keep_ns(schedule: Schedule, *, makes_up: bool) -> int:
+def _keep_ns(schedule: Schedule, *, runs_missed: bool) -> int:
     """Return how long the cluster remembers the last tick of a timer for which no node waits any more.
 
     One interval after its last tick, an `every` timer ticks at once when a node waits for it again, whether or not the
@@ -471,6 +479,6 @@ def _keep_ns(schedule: Schedule, *, makes_up: bool) -> int:
     """
     due = schedule.after(time.time_ns())
     interval = schedule.after(due) - due
-    if schedule.ticks_at_once and not makes_up:
+    if schedule.ticks_at_once and not runs_missed:
         return int(_KEEP_S * 1e9) + interval
     return int(_KEEP_LONG_S * 1e9) + 2 * interval

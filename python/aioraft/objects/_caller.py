@@ -22,9 +22,9 @@ from .._errors import (
     ProposalTimeoutError,
     ProposalTooLargeError,
 )
-from .._pacing import Deadline, paced_call, pause_after_refusals
+from .._pacing import Deadline, paced_call, pause_after_failures
 from .._status import why_no_leader
-from ._values import decoder, encoder, head
+from ._values import command_header, decoder, encoder
 
 if TYPE_CHECKING:
     from collections.abc import Container, Mapping
@@ -35,7 +35,16 @@ if TYPE_CHECKING:
     from ._objects import InitialFields
     from ._replicated import Replicated, Signature
 
-__all__ = ["CHECK_AGAIN_S", "Caller", "KnownCommands", "Method", "Methods", "Versions", "not_sent", "unknown"]
+__all__ = [
+    "CHECK_AGAIN_S",
+    "Caller",
+    "KnownCommands",
+    "Method",
+    "Methods",
+    "Versions",
+    "describe_unknown_version",
+    "not_sent_error",
+]
 
 
 class Method:
@@ -48,7 +57,7 @@ class Method:
         self.command = command
         self.version = version
         self.signature = signature
-        self.head = head(target._name, command, version)
+        self.head = command_header(target._name, command, version)
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode a call as the data of a log entry. Raises TypeError if the command does not take these arguments."""
@@ -93,7 +102,7 @@ class KnownCommands:
         self.nodes: dict[int, Versions] = {}
         self.initial_fields = initial_fields
         self.agreed: dict[tuple[str, str], Method] = {}
-        """By object and command, the newest version, if every voter knows it. Cleared when a node's commands change."""
+        """Caches each command's newest version once every voter knows it. Cleared when a node's commands change."""
         self._own = own
 
     def note(self, node: int, *, asks: bool) -> bytes:
@@ -121,9 +130,9 @@ class KnownCommands:
 
     def lacking(self, nodes: Iterable[int], method: Method) -> list[int]:
         """Return those of `nodes` that do not know this version of a command, or have not written a note yet."""
-        return [node for node in nodes if not self._has(node, method)]
+        return [node for node in nodes if not self._knows(node, method)]
 
-    def _has(self, node: int, method: Method) -> bool:
+    def _knows(self, node: int, method: Method) -> bool:
         versions = self.nodes.get(node, {}).get(method.target._name, {}).get(method.command, {})
         # A different number of arguments means that the command was changed without a new version.
         return versions.get(method.version) == method.signature.count
@@ -132,7 +141,7 @@ class KnownCommands:
         self.nodes = {node: known for node, known in self.nodes.items() if node in members}
 
     def save(self) -> dict[str, Any]:
-        return {"nodes": dict(sorted(self.nodes.items())), "new": self.initial_fields.said}
+        return {"nodes": dict(sorted(self.nodes.items())), "new": self.initial_fields.logged_values}
 
     def restore(self, saved: dict[str, Any]) -> None:
         """Replace everything by what a snapshot contains."""
@@ -144,7 +153,7 @@ class KnownCommands:
 CHECK_AGAIN_S: Final = 0.5
 """How often a command that waits for notes checks which voters are connected."""
 
-_NEVER: Final = 2**64 - 1
+_UNREACHABLE_INDEX: Final = 2**64 - 1
 """An index that no log reaches."""
 
 
@@ -161,12 +170,12 @@ class Caller:
         self._known_commands = known_commands
         self._loop = asyncio.get_running_loop()
         self._waiting: set[asyncio.Future[None]] = set()
-        self._note: asyncio.Future[Any] | None = None
-        self._has_asked = False
-        self._refusal: str | None = None
+        self._pending_note: asyncio.Future[Any] | None = None
+        self._has_requested_notes = False
+        self._note_error: str | None = None
         """Why this node's note cannot be written."""
-        core.wait_applied(_NEVER).add_done_callback(self._end)
-        self._begin()
+        core.wait_applied(_UNREACHABLE_INDEX).add_done_callback(self._fail_waiters)
+        self._propose_note_after_election()
 
     @property
     def core(self) -> Core:
@@ -182,16 +191,16 @@ class Caller:
             seconds = self._node._propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
             method = self._known_commands.agreed.get((target._name, name))
             if method is None:
-                left = Deadline(seconds)
-                data = await self._agree(target, name, args, kwargs, seconds)
-                seconds = left.seconds()
+                deadline = Deadline(seconds)
+                data = await self._negotiate_version(target, name, args, kwargs, seconds)
+                seconds = deadline.seconds()
             else:
                 data = method.head + method.signature.encode(args, kwargs)
             if core.full:
                 seconds = await wait_for_room(core, seconds)
             return await core.propose_in_task(data, seconds, OBJECT)
         except Exception:
-            await pause_after_refusals()  # `paced_call` does this too, but adds a coroutine to each call
+            await pause_after_failures()  # `paced_call` does this too, but adds a coroutine to each call
             raise
 
     @paced_call
@@ -226,7 +235,7 @@ class Caller:
         future.add_done_callback(self._waiting.discard)
         return future
 
-    def _end(self, applied: asyncio.Future[None]) -> None:
+    def _fail_waiters(self, applied: asyncio.Future[None]) -> None:
         error = None if applied.cancelled() else applied.exception()
         for future in list(self._waiting):
             if error is not None and not future.done():
@@ -234,7 +243,7 @@ class Caller:
 
     # Versions
 
-    async def _agree(
+    async def _negotiate_version(
         self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], seconds: float | None
     ) -> bytes:
         """Wait until every voter knows some version of a command. Return a call in the newest such version, encoded."""
@@ -253,38 +262,40 @@ class Caller:
                         if not self._known_commands.lacking(voters, method):
                             with contextlib.suppress(TypeError):  # this version takes other arguments
                                 return method.encode(args, kwargs)
-                    self._ask(voters)
+                    self._request_notes(voters)
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(CHECK_AGAIN_S):  # a lost connection adds no log entry
                             await self._core.wait_applied(self._core.applied)
         except TimeoutError as error:
-            raise not_sent(newest.signature.what, self._obstacle(newest.version, lacking)) from error
+            raise not_sent_error(newest.signature.what, self._explain_wait(newest.version, lacking)) from error
         except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
             error.outcome = Outcome.NOT_COMMITTED
             raise
 
-    def _obstacle(self, version: int, lacking: list[int]) -> str:
+    def _explain_wait(self, version: int, lacking: list[int]) -> str:
         """Return why a command waits for the voters in `lacking`. A problem of the whole cluster takes precedence."""
         status = self._node.status()
         if status.leader is None:
             return f"there was no leader: {why_no_leader(status)}"
         if self._node.id in lacking and self._node.id not in self._known_commands.nodes:
-            return self._refusal or "a majority did not answer in time"
-        troubles = {peer.id: peer.trouble for peer in status.peers if peer.trouble is not None}
-        silent = [number for number in lacking if number in troubles and number not in self._known_commands.nodes]
+            return self._note_error or "a majority did not answer in time"
+        connection_errors = {peer.id: peer.trouble for peer in status.peers if peer.trouble is not None}
+        unreported = [
+            node_id for node_id in lacking if node_id in connection_errors and node_id not in self._known_commands.nodes
+        ]
         reasons = [
-            f"node {number} has not reported its commands yet, and is not connected: {troubles[number]}; start "
-            "it, or remove it if it is gone for good"
-            for number in silent
+            f"node {node_id} has not reported its commands yet, and is not connected: {connection_errors[node_id]}; "
+            "start it, or remove it if it is gone for good"
+            for node_id in unreported
         ]
         if self._node._is_group:
-            without = [number for number in lacking if number not in (*silent, *self._known_commands.nodes)]
+            stateless = [node_id for node_id in lacking if node_id not in (*unreported, *self._known_commands.nodes)]
             reasons += [
-                f"node {number} has no state for it: call groups() there with the same kind" for number in without
+                f"node {node_id} has no state for it: call groups() there with the same kind" for node_id in stateless
             ]
-            silent += without
-        if older := [number for number in lacking if number not in silent]:
-            reasons.append(unknown(version, older))
+            unreported += stateless
+        if outdated := [node_id for node_id in lacking if node_id not in unreported]:
+            reasons.append(describe_unknown_version(version, outdated))
         return "; ".join(reasons)
 
     def lacking(self, method: Method) -> list[int]:
@@ -297,7 +308,7 @@ class Caller:
         voters = self._voters()
         lacking = self._known_commands.lacking(voters, method)
         if lacking:
-            self._loop.call_soon(self._ask, voters)
+            self._loop.call_soon(self._request_notes, voters)
         elif method is self._methods.newest_first(method.target, method.command)[0]:
             self._known_commands.agreed[key] = method
         return lacking
@@ -309,54 +320,56 @@ class Caller:
         not connected and has written no note into the group's log. If that node returns with an older build that does
         not know a command, its copy of the group stops, until the node runs the newer build.
         """
-        voters, away = [number for number, member in self._node.members().items() if member.votes], self._node._away()
-        return [number for number in voters if number not in away or number in self._known_commands.nodes]
+        voters = [node_id for node_id, member in self._node.members().items() if member.votes]
+        unreachable = self._node._unreachable_nodes()
+        return [node_id for node_id in voters if node_id not in unreachable or node_id in self._known_commands.nodes]
 
-    def _ask(self, voters: list[int]) -> None:
-        """Ask the other nodes to repeat their notes, once, if this node's own note is applied and that of a voter is
-        missing. For example, this node may have started from a snapshot that lacks the note.
+    def _request_notes(self, voters: list[int]) -> None:
+        """Ask the other nodes to repeat their notes, if this node's note is applied and a voter's note is missing.
+
+        This node may have started from a snapshot that lacks the voter's note. It asks only once.
         """
         known = self._known_commands.nodes
-        if not self._has_asked and self._node.id in known and not known.keys() >= set(voters):
-            self._has_asked = True
-            self._say(asks=True)
+        if not self._has_requested_notes and self._node.id in known and not known.keys() >= set(voters):
+            self._has_requested_notes = True
+            self._propose_note(asks=True)
 
     def answer(self, node: int) -> None:
         """Repeat the note of this node, because `node` has asked for it. Called inside `apply`."""
         if node != self._node.id:
-            self._loop.call_soon(self._say)
+            self._loop.call_soon(self._propose_note)
 
-    def _begin(self, change: asyncio.Future[None] | None = None) -> None:
+    def _propose_note_after_election(self, change: asyncio.Future[None] | None = None) -> None:
         """Write the note once there is a leader. A note that waits for a leader would delay the closing of the node."""
         if change is not None and (change.cancelled() or change.exception() is not None):
             return  # the node has ended
         version, _, leader, _ = self._core.leadership
         if leader is not None:
-            self._say()
+            self._propose_note()
             return
         with contextlib.suppress(NodeClosedError, FatalError):  # the node ends
-            self._core.wait_leadership(version).add_done_callback(self._begin)
+            self._core.wait_leadership(version).add_done_callback(self._propose_note_after_election)
 
-    def _say(self, *, asks: bool = False) -> None:
-        if asks or self._note is None or self._note.done():
+    def _propose_note(self, *, asks: bool = False) -> None:
+        if asks or self._pending_note is None or self._pending_note.done():
             note = self._known_commands.note(self._node.id, asks=asks)
             with contextlib.suppress(NodeClosedError, FatalError):
                 try:
-                    self._note = self._core.propose(note, None, NOTE)
+                    self._pending_note = self._core.propose(note, None, NOTE)
                 except ProposalTooLargeError as error:
-                    self._refusal = f"the first values of this node's objects are too large together: {error}"
+                    self._note_error = f"the first values of this node's objects are too large together: {error}"
                     return
-                self._note.add_done_callback(lambda note: note.cancelled() or note.exception())
+                self._pending_note.add_done_callback(lambda note: note.cancelled() or note.exception())
 
 
-def not_sent(what: str, obstacle: str) -> ProposalTimeoutError:
+def not_sent_error(what: str, reason: str) -> ProposalTimeoutError:
     """Return the error for a command whose deadline passed before it could be sent."""
-    return ProposalTimeoutError(f"{what} was not sent: {obstacle}")
+    return ProposalTimeoutError(f"{what} was not sent: {reason}")
 
 
-def unknown(version: int, nodes: list[int]) -> str:
+def describe_unknown_version(version: int, nodes: list[int]) -> str:
     """Return the part of an error message that says which voters run another build."""
     return (
-        f"version {version} of it is not known to {' and '.join(f'node {number}' for number in nodes)}, according to "
+        f"version {version} of it is not known to {' and '.join(f'node {node_id}' for node_id in nodes)}, according to "
         "their last report: start them with the build that this process runs, or remove them if they are gone for good"
     )

@@ -1,4 +1,4 @@
-"""`Objects`: the state machine that a node's replicated objects form together, with its snapshots (`State`) and
+"""`Objects`: the state machine that a node's replicated objects form together, with its snapshots (`SnapshotCodec`) and
 digests. `Answers` handles the read-only requests of clients about the objects, which `_remote` calls *questions*.
 
 A client has no copy of the objects, and may run another build of the application. So its node checks a command before
@@ -18,7 +18,7 @@ from zlib import crc32
 
 from .._core import Entry
 from .._entries import OBJECT, TIME
-from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, kind_of, shown
+from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, describe_type, safe_repr
 from .._snapshots import _CHUNK, SnapshotData, _as_bytes, _as_iterator, _is
 from .._state_machine import (
     LOCAL_ERRORS,
@@ -26,15 +26,15 @@ from .._state_machine import (
     StateComparison,
     StateMachine,
     _overrides,
-    check,
-    content,
+    check_state_machine,
     has_batch,
     has_snapshot,
+    value_digest,
 )
 from ._caller import Caller, KnownCommands, Method, Methods
 from ._remote import Admission
 from ._replicated import Replicated, check_objects, check_target
-from ._values import decoder, encoder, form, head, split, writer
+from ._values import command_header, decoder, encoder, form, split_header, writer
 
 if TYPE_CHECKING:
     from .._core import Core
@@ -52,6 +52,8 @@ __all__ = [
 
 
 class Answers:
+    """Answers a client's read-only requests: runs its queries, and checks its commands before they are proposed."""
+
     def __init__(self, targets: Mapping[str, Replicated], methods: Methods) -> None:
         self._targets = targets
         self._methods = methods
@@ -67,7 +69,7 @@ class Answers:
             case ["query", target, query, arguments]:
                 return self._query(self._target(target), query, arguments)
             case other:
-                raise ConfigError(f"the client asks for {shown(other)}, which a newer aioraft has written: upgrade")
+                raise ConfigError(f"the client asks for {safe_repr(other)}, which a newer aioraft has written: upgrade")
 
     def _target(self, name: str) -> Replicated:
         if name not in self._targets:
@@ -75,10 +77,10 @@ class Answers:
         return self._targets[name]
 
     def _admits_all(self, entries: list[bytes], caller: Caller) -> bool:
-        """Return whether every voter can apply entries with this data: see `JointAdmission`."""
+        """Return whether every voter can apply entries with this data: see `AdmissionBatcher`."""
         methods = set[Method]()
         for data in entries:
-            beginning, arguments = split(data)
+            beginning, arguments = split_header(data)
             method = self._methods.by_head.get(beginning)
             if method is None:
                 return False
@@ -95,10 +97,10 @@ class Answers:
         known = [
             (method, arguments)
             for version, arguments in calls
-            if (method := self._methods.by_head.get(head(target._name, command, version))) is not None
+            if (method := self._methods.by_head.get(command_header(target._name, command, version))) is not None
         ]
         if not known:
-            raise _unknown(target, command)
+            raise _unknown_method_error(target, command)
         if caller is None:
             return 0, []
         lacking = [caller.lacking(method) for method, _ in known]
@@ -111,12 +113,12 @@ class Answers:
     def _query(self, target: Replicated, query: str, arguments: bytes) -> Any:
         signature = target._schema().queries.get(query)
         if signature is None:
-            raise _unknown(target, query)
+            raise _unknown_method_error(target, query)
         result = signature.function(target, *signature.read_arguments(arguments))
         return result if type(result) in signature.plain else signature.copy(result)
 
 
-def _unknown(target: Replicated, method: str) -> ConfigError:
+def _unknown_method_error(target: Replicated, method: str) -> ConfigError:
     return ConfigError(
         f"the nodes do not know {method} of {target._name!r}, which is a {type(target).__name__} there, as this client "
         "calls it: use the same class, and upgrade nodes before their clients"
@@ -156,7 +158,7 @@ class Objects(StateMachine[Any]):
             check_target(name, target)
         self.targets = dict(sorted(objects.items()))
         if state_machine is not None:
-            _check_beside(state_machine)
+            _check_state_machine(state_machine)
         self.own = state_machine
         self.entry = Entry(0, 0, b"")
         self.caller: Caller | None = None
@@ -177,30 +179,30 @@ class Objects(StateMachine[Any]):
             target._home, target._name = self, name
             object.__setattr__(target, "_checked", target._schema().checked)  # now with the type parameters
             for table, hint in target._schema().tables.items():
-                getattr(target, table)._belong_to(self, hint)
+                getattr(target, table)._attach(self, hint)
         self._methods = Methods(self.targets)
-        self._steps = {head: _steps(method) for head, method in self._methods.by_head.items()}
-        self._knowledge = KnownCommands(self._methods.versions(), InitialFields(self.targets))
-        self.copies = StateComparison(self._knowledge.encode_report, self._find_key)
+        self._dispatch_info = {head: _dispatch_info(method) for head, method in self._methods.by_head.items()}
+        self._known_commands = KnownCommands(self._methods.versions(), InitialFields(self.targets))
+        self.copies = StateComparison(self._known_commands.encode_report, self._find_key)
         self._answers = Answers(self.targets, self._methods)
-        self._state = State(self.targets, self._knowledge, state_machine)
+        self._snapshot_codec = SnapshotCodec(self.targets, self._known_commands, state_machine)
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
 
     def attach(self, node: Node[Any] | Group[Any], core: Core) -> None:
         self._core = core
-        self.caller = self.open_caller = Caller(node, core, self._methods, self._knowledge)
+        self.caller = self.open_caller = Caller(node, core, self._methods, self._known_commands)
         self.is_frozen = True
         self.move_alarm()
 
     @property
     def parts(self) -> list[object]:
-        """The objects, and the state machine beside them."""
+        """The objects, and the application's state machine if there is one."""
         return [*self.targets.values(), *([] if self.own is None else [self.own])]
 
     # What the core calls
 
     def apply(self, entry: Entry) -> Any:
-        """Apply a command of an object, or of the state machine beside the objects."""
+        """Apply a command of an object, or of the application's state machine."""
         [result] = self.apply_batch([entry])
         if isinstance(result, Exception):
             raise result
@@ -211,7 +213,7 @@ class Objects(StateMachine[Any]):
         result.
         """
         results: list[Any] = []
-        steps = self._steps
+        steps = self._dispatch_info
         self.open_caller, self._is_applying, self.is_frozen = None, True, False
         try:
             for entry in entries:
@@ -228,7 +230,7 @@ class Objects(StateMachine[Any]):
                         call, decode, plain, copy = steps[data[:end]]
                         arguments = decode(data[end:])
                     except (IndexError, KeyError, ValueError) as error:
-                        raise self._mismatch(data, error) from None
+                        raise self._mismatch_error(data, error) from None
                     result = call(*arguments)
                     results.append(result if type(result) in plain else copy(result))
                 except Exception as error:  # the core decides which exceptions are results
@@ -238,7 +240,7 @@ class Objects(StateMachine[Any]):
         return results
 
     def query(self, question: bytes) -> Any:
-        """Ask the state machine beside the objects."""
+        """Pass a query to the application's state machine."""
         if self.own is None:
             raise ConfigError("these nodes have no state_machine that could answer: ask one of their objects")
         return self.own.query(question)
@@ -247,23 +249,23 @@ class Objects(StateMachine[Any]):
         return self._answers.answer(question, self.caller)
 
     def snapshot(self) -> SnapshotData:
-        """Return the state of all objects, and of the state machine beside them."""
+        """Return the state of all objects, and of the application's state machine."""
         if self.caller is not None:
-            self._knowledge.forget_others(self.caller.members())
-        return self._state.take(self.entry)
+            self._known_commands.forget_others(self.caller.members())
+        return self._snapshot_codec.take(self.entry)
 
     def restore(self, data: Any) -> None:
-        """Replace the state of all objects, and of the state machine beside them, by that in a snapshot."""
+        """Replace the state of all objects, and of the application's state machine, by that in a snapshot."""
         self.is_frozen = False
         try:
-            entry, saved = self._state.restore(data, is_new=self.entry.index == 0)
+            entry, saved = self._snapshot_codec.restore(data, is_new=self.entry.index == 0)
             self.entry = entry or self.entry
             self.copies.restart()
             self._load(saved)
         finally:
             self.is_frozen = self.caller is not None
 
-    # Inside
+    # Internal methods
 
     def _load(self, saved: Mapping[str, Any]) -> None:
         """Call `load` of all objects. New objects need it too, so that they equal restored ones."""
@@ -271,8 +273,8 @@ class Objects(StateMachine[Any]):
             target.load(saved[name])
         self.move_alarm()
 
-    def _mismatch(self, data: bytes, error: Exception) -> ObjectsMismatch:
-        head, _ = split(data)
+    def _mismatch_error(self, data: bytes, error: Exception) -> ObjectsMismatch:
+        head, _ = split_header(data)
         method = self._methods.by_head.get(head)
         if method is None:
             return ObjectsMismatch(
@@ -298,7 +300,7 @@ class Objects(StateMachine[Any]):
 
     def _receive(self, note: bytes) -> None:
         if note:
-            node, asks, report = self._knowledge.receive(note)
+            node, asks, report = self._known_commands.receive(note)
             if asks and self.caller is not None:
                 self.caller.answer(node)
             if report is not None:
@@ -306,9 +308,9 @@ class Objects(StateMachine[Any]):
 
     def _run_due(self, entry: Entry) -> None:
         if entry.kind != TIME and self.copies.due_ns <= entry.timestamp_ns:
-            said = self._knowledge.initial_fields.said
-            self.copies.compare(entry, lambda: digests_of(self.targets, said, self.own, self._too_long))
-            self._plan()
+            logged = self._known_commands.initial_fields.logged_values
+            self.copies.compare(entry, lambda: digests_of(self.targets, logged, self.own, self._too_long))
+            self._update_due()
         if self._alarm is not None and self._alarm <= entry.timestamp:
             self._wake(entry)
 
@@ -317,7 +319,7 @@ class Objects(StateMachine[Any]):
         key: str | int | None = getattr(self.targets[name], table)._key_of(row)
         return key
 
-    def _plan(self) -> None:
+    def _update_due(self) -> None:
         compare_at = self.copies.due_ns / 1e9
         self._due = compare_at if self._alarm is None else min(self._alarm, compare_at)
 
@@ -343,9 +345,11 @@ class Objects(StateMachine[Any]):
         return NodeClosedError(f"{what}: the node of this object is not started yet")
 
     def move_alarm(self) -> None:
-        """Called by an object whose `wake_at` has changed."""
-        self._alarm = min((it._alarm for it in self.targets.values() if it._alarm is not None), default=None)
-        self._plan()
+        """Set the core's alarm to the earliest `wake_at` time of all objects. Called when such a time has changed."""
+        self._alarm = min(
+            (target._alarm for target in self.targets.values() if target._alarm is not None), default=None
+        )
+        self._update_due()
         if self._core is not None:
             # A microsecond later: `entry.timestamp` is a rounded float, and could be before the alarm otherwise.
             self._core.set_alarm(
@@ -353,31 +357,31 @@ class Objects(StateMachine[Any]):
             )
 
 
-def _steps(method: Method) -> tuple[Any, ...]:
+def _dispatch_info(method: Method) -> tuple[Any, ...]:
     """Return what `apply_batch` needs of a method, looked up once instead of for each entry."""
     signature = method.signature
     return types.MethodType(signature.function, method.target), signature.decode, signature.plain, signature.copy
 
 
-def _check_beside(machine: StateMachine[Any]) -> None:
-    check(machine)
+def _check_state_machine(machine: StateMachine[Any]) -> None:
+    check_state_machine(machine)
     if isinstance(machine, Objects):
         raise ConfigError("state_machine is an Objects itself: pass all objects to one Objects")
     if not has_snapshot(machine):
-        raise ConfigError(f"state_machine = {shown(machine)} has no snapshot(), which it needs beside objects")
+        raise ConfigError(f"state_machine = {safe_repr(machine)} has no snapshot(), which it needs beside objects")
     if _overrides(machine, "durable_applied"):
         raise ConfigError(
-            f"state_machine = {shown(machine)} is durable by itself, and objects are not: what it has applied would "
-            "not be applied to them after a restart"
+            f"state_machine = {safe_repr(machine)} is durable by itself, and objects are not: what it has applied "
+            "would not be applied to them after a restart"
         )
 
 
-_BEGINNING: Final = b"aioraft.objects 1\n"
+_SNAPSHOT_MAGIC: Final = b"aioraft.objects 1\n"
 """The beginning of snapshots with objects. A snapshot without it was taken before the application had objects, and
 contains only the state machine's state."""
 
 
-class State:
+class SnapshotCodec:
     """Takes snapshots and restores them, in chunks.
 
     Fields with their initial value are left out. So a build that lacks a field or an object can restore the snapshots
@@ -394,24 +398,24 @@ class State:
 
     def take(self, entry: Entry) -> SnapshotData:
         """Return the state after `entry`, in chunks that later commands do not change."""
-        place = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
-        parts: list[Iterable[bytes]] = [[_BEGINNING + encoder()({**place, **self._known_commands.save()})]]
+        position = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
+        parts: list[Iterable[bytes]] = [[_SNAPSHOT_MAGIC + encoder()({**position, **self._known_commands.save()})]]
         for name, target in self._targets.items():
-            new = self._known_commands.initial_fields.fields[name]
-            fields = {field: data for field, data in write_fields(target).items() if data != new[field]}
+            initial = self._known_commands.initial_fields.fields[name]
+            fields = {field: data for field, data in write_fields(target).items() if data != initial[field]}
             if fields or target._alarm is not None:
                 check_fields(target, fields)
                 parts.append([encoder()(("object", name, target._alarm, fields))])
-            parts += [_rows(name, table, getattr(target, table)) for table in target._schema().tables]
+            parts += [_table_chunks(name, table, getattr(target, table)) for table in target._schema().tables]
         objects = chain.from_iterable(parts)
         if self._own is None:
             return objects
-        taken: Any = self._own.snapshot()
-        if callable(taken) and not _is(taken, Iterable):
-            return lambda: chain(objects, _machine(taken()))
-        machine = _machine(taken)
-        begun = list(islice(machine, 2))  # a generator captures the state before its first chunk
-        return chain(objects, begun, machine)
+        snapshot: Any = self._own.snapshot()
+        if callable(snapshot) and not _is(snapshot, Iterable):
+            return lambda: chain(objects, _machine_chunks(snapshot()))
+        machine = _machine_chunks(snapshot)
+        first_chunks = list(islice(machine, 2))  # a generator captures the state before its first chunk
+        return chain(objects, first_chunks, machine)
 
     def restore(self, data: Any, *, is_new: bool) -> tuple[Entry | None, dict[str, Any]]:
         """Replace the state of everything. Return the entry after which the snapshot was taken, and the arguments for
@@ -426,13 +430,16 @@ class State:
             for table in target._schema().tables:
                 getattr(target, table).clear()
         if _is(data, *_CHUNK):
-            entry, machine, is_whole = None, iter([bytes(data)]), True
+            entry, machine, is_single_value = None, iter([bytes(data)]), True
         else:
-            entry, machine, is_whole = self._read(data, fields)
-        new = self._known_commands.initial_fields.fields
-        saved = {name: read_fields(it, new[name] | fields.get(id(it), {})) for name, it in self._targets.items()}
+            entry, machine, is_single_value = self._read(data, fields)
+        initial = self._known_commands.initial_fields.fields
+        saved = {
+            name: read_fields(target, initial[name] | fields.get(id(target), {}))
+            for name, target in self._targets.items()
+        }
         if self._own is not None and machine is not None:
-            self._own.restore(next(machine) if is_whole else machine)
+            self._own.restore(next(machine) if is_single_value else machine)
         elif self._own is not None and not is_new:  # a new state machine just keeps its initial state
             raise ConfigError(
                 "the snapshot is from a node without the state_machine that this node has beside its objects: start "
@@ -452,10 +459,10 @@ class State:
         value.
         """
         beginning = next(chunks, b"")
-        if not beginning.startswith(_BEGINNING):
+        if not beginning.startswith(_SNAPSHOT_MAGIC):
             return None, chain([beginning], chunks), False
         decode = decoder(Any)
-        head = decode(beginning[len(_BEGINNING) :])
+        head = decode(beginning[len(_SNAPSHOT_MAGIC) :])
         self._known_commands.restore(head)
         entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
         for chunk in chunks:
@@ -470,16 +477,18 @@ class State:
                     target = self._target(name)
                     _check_known(name, [table], target._schema().tables)
                     getattr(target, table)._restore(keys, values)
-                case ["machine", is_whole]:
-                    return entry, chunks, is_whole
+                case ["machine", is_single_value]:
+                    return entry, chunks, is_single_value
                 case other:
-                    raise ConfigError(f"the snapshot holds {shown(other)}, which a newer aioraft has written: upgrade")
+                    raise ConfigError(
+                        f"the snapshot holds {safe_repr(other)}, which a newer aioraft has written: upgrade"
+                    )
         return entry, None, False
 
     def _target(self, name: str) -> Replicated:
         if name not in self._targets:
             raise ConfigError(
-                f"the snapshot holds the object {shown(name)}, which this node was not given: see objects="
+                f"the snapshot holds the object {safe_repr(name)}, which this node was not given: see objects="
             )
         return self._targets[name]
 
@@ -503,17 +512,17 @@ def _check_known(name: str, found: Iterable[str], known: Mapping[str, Any]) -> N
             )
 
 
-def _rows(name: str, table: str, held: Any) -> Iterator[bytes]:
+def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
     """Return chunks with the present rows of a table."""
-    parts = held._snapshot()
+    parts = rows._snapshot()
     return (encoder()(("rows", name, table, keys, values)) for keys, values in parts)
 
 
-def _machine(taken: Any) -> Iterator[bytes]:
+def _machine_chunks(snapshot: Any) -> Iterator[bytes]:
     """Return the result of `StateMachine.snapshot` as chunks, after a chunk that marks their beginning."""
-    is_whole = _is(taken, *_CHUNK)
-    yield encoder()(("machine", is_whole))
-    for chunk in [taken] if is_whole else _as_iterator(taken):
+    is_single_value = _is(snapshot, *_CHUNK)
+    yield encoder()(("machine", is_single_value))
+    for chunk in [snapshot] if is_single_value else _as_iterator(snapshot):
         yield _as_bytes(chunk)
 
 
@@ -522,17 +531,17 @@ _FIELD_BYTES_MAX: Final = 1 << 16
 
 
 def digests_of(
-    targets: Mapping[str, Replicated], begun: Mapping[str, Fields], own: StateMachine[Any] | None, too_long: set[str]
+    targets: Mapping[str, Replicated], logged: Mapping[str, Fields], own: StateMachine[Any] | None, too_long: set[str]
 ) -> Digests:
     """Return a digest of each field and table, by the names of the object and the attribute, and the digest of the
     state machine `own`, if it has one.
 
-    `begun` has the fields whose initial values are in the log: others may still differ between nodes. Fields in
+    `logged` has the fields whose initial values are in the log: others may still differ between nodes. Fields in
     `too_long` are left out, and so is what `Replicated.save` returns, since it may contain sets.
     """
-    found: dict[str, tuple[int, ...]] = {}
+    digests: dict[str, tuple[int, ...]] = {}
     for name, target in targets.items():
-        schema, fields = target._schema(), begun.get(name, {})
+        schema, fields = target._schema(), logged.get(name, {})
         for field in fields.keys() & schema.writers.keys():
             if f"{name}.{field}" in too_long:
                 continue
@@ -542,29 +551,29 @@ def digests_of(
                 continue
             if len(data) > _FIELD_BYTES_MAX:
                 too_long.add(f"{name}.{field}")
-            found[f"{name}.{field}"] = form(schema.hints[field]), crc32(data)
+            digests[f"{name}.{field}"] = form(schema.hints[field]), crc32(data)
         for table in schema.tables if fields else ():
-            found[f"{name}.{table}"] = (form(schema.hints[table]), *getattr(target, table)._digest())
-    digest = None if own is None else content(own.state_digest())
-    return found if digest is None else {**found, "state_digest()": (0, digest)}
+            digests[f"{name}.{table}"] = (form(schema.hints[table]), *getattr(target, table)._digest())
+    digest = None if own is None else value_digest(own.state_digest())
+    return digests if digest is None else {**digests, "state_digest()": (0, digest)}
 
 
 Fields: TypeAlias = dict[str, bytes]
 
-_SAVED: Final = ""
-"""The key, among the fields, of what `Replicated.save` returns."""
+_SAVED_KEY: Final = ""
+"""The key in `Fields` under which the result of `Replicated.save` is stored."""
 
 
 def write_fields(target: Replicated) -> Fields:
     """Return the encoded fields of an object; raises TypeError if one cannot be encoded."""
-    written: Fields = {}
+    encoded: Fields = {}
     for name, write_field in target._schema().writers.items():
         try:
-            written[name] = write_field(getattr(target, name))
+            encoded[name] = write_field(getattr(target, name))
         except (TypeError, ValueError, OverflowError) as error:
-            raise _unreadable(target, name, error) from None
-    written[_SAVED] = _saved_writer()(target.save())
-    return written
+            raise _unreadable_field_error(target, name, error) from None
+    encoded[_SAVED_KEY] = _saved_writer()(target.save())
+    return encoded
 
 
 @functools.cache
@@ -579,7 +588,7 @@ def check_fields(target: Replicated, names: Iterable[str]) -> None:
         try:
             known[name](encoder()(getattr(target, name)))
         except ValueError as error:
-            raise _unreadable(target, name, error) from None
+            raise _unreadable_field_error(target, name, error) from None
 
 
 def read_fields(target: Replicated, fields: Fields) -> Any:
@@ -592,19 +601,19 @@ def read_fields(target: Replicated, fields: Fields) -> Any:
                 f"an earlier build of the program has stored {type(target).__name__}.{name} with another type "
                 f"({error}): give the field a name that none has had"
             ) from error
-    return decoder(Any)(fields[_SAVED])
+    return decoder(Any)(fields[_SAVED_KEY])
 
 
-def _unreadable(target: Replicated, name: str, error: Exception) -> TypeError:
-    value = kind_of(getattr(target, name))
+def _unreadable_field_error(target: Replicated, name: str, error: Exception) -> TypeError:
+    value = describe_type(getattr(target, name))
     return TypeError(
         f"{type(target).__name__}.{name} is {value}, which cannot be read again as what is declared: {error}"
     )
 
 
 class InitialFields:
-    """The initial values of the fields of new objects. All nodes use those of the first node that wrote them into the
-    log.
+    """The initial values of the fields of new objects. Each node writes its own values into the log, and all nodes use
+    the values that come first there.
 
     So a default, or an argument of `__init__`, may differ between nodes, or change in a later build.
     """
@@ -613,40 +622,42 @@ class InitialFields:
         self._targets = targets
         of_object = {id(target): write_fields(target) for target in targets.values()}
         self.fields = {name: of_object[id(target)] for name, target in targets.items()}
-        self._taken: set[tuple[int, str]] = set()
+        self._adopted: set[tuple[int, str]] = set()
         """The fields whose values are from the log, as (`id(object)`, field): an object can have several names."""
-        self.said: dict[str, Fields] = {}
+        self.logged_values: dict[str, Fields] = {}
         """All initial values from the log, including those of objects and fields that this build does not have."""
 
-    def receive(self, said: Mapping[str, Fields]) -> None:
-        """Add the fields that no earlier note (see `_caller`) had. No command has used them yet: a command waits for
-        the notes of the voters, and a note that lists a command also has the fields that it uses.
+    def receive(self, logged: Mapping[str, Fields]) -> None:
+        """Take the initial values from a node's note (see `_caller`), for the fields that no earlier note had.
+
+        No command has used these fields yet: a command waits for the notes of the voters, and a note that lists a
+        command also has the fields that the command uses.
         """
-        for name, fields in said.items():
-            before = self.said.setdefault(name, {})
+        for name, fields in logged.items():
+            before = self.logged_values.setdefault(name, {})
             fresh = {field: data for field, data in fields.items() if field not in before}
             before |= fresh
             if name in self._targets:
-                self._take_over(name, fresh)
+                self._adopt(name, fresh)
 
-    def _take_over(self, name: str, fresh: Fields) -> None:
-        new, target = self.fields[name], self._targets[name]
-        changed = {field: data for field, data in self._untaken(name, fresh).items() if new[field] != data}
+    def _adopt(self, name: str, fresh: Fields) -> None:
+        initial, target = self.fields[name], self._targets[name]
+        changed = {field: data for field, data in self._mark_adopted(name, fresh).items() if initial[field] != data}
         if changed:
-            new |= changed
+            initial |= changed
             target.load(read_fields(target, write_fields(target) | changed))
 
-    def restore(self, said: dict[str, Fields]) -> None:
+    def restore(self, logged: dict[str, Fields]) -> None:
         """Replace the values from the log by those in a snapshot."""
-        self.said = said
-        self._taken.clear()
-        for name, fields in said.items():
+        self.logged_values = logged
+        self._adopted.clear()
+        for name, fields in logged.items():
             if name in self._targets:
-                self.fields[name] |= self._untaken(name, fields)
+                self.fields[name] |= self._mark_adopted(name, fields)
 
-    def _untaken(self, name: str, fields: Fields) -> Fields:
-        """Return the object's fields in `fields` that have no value from the log yet, and add them to `_taken`."""
+    def _mark_adopted(self, name: str, fields: Fields) -> Fields:
+        """Return the object's fields in `fields` that have no value from the log yet, and add them to `_adopted`."""
         key, known = id(self._targets[name]), self.fields[name]
-        found = {field: data for field, data in fields.items() if field in known and (key, field) not in self._taken}
-        self._taken.update((key, field) for field in found)
+        found = {field: data for field, data in fields.items() if field in known and (key, field) not in self._adopted}
+        self._adopted.update((key, field) for field in found)
         return found

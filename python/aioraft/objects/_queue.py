@@ -103,9 +103,9 @@ class Queue(Replicated, Generic[T]):
 
         `timeout`: how many seconds to wait for an item; None waits for ever. Raises `ReadTimeoutError`.
         """
-        left = Deadline(check_timeout(timeout))
+        deadline = Deadline(check_timeout(timeout))
         while True:
-            await self._until("_has_ready", self._consumers, left.seconds(), "there was no item")
+            await self._until("_has_ready", self._consumers, deadline.seconds(), "there was no item")
             taking = asyncio.ensure_future(self._take(lease))
             try:
                 job = await asyncio.shield(taking)
@@ -255,8 +255,8 @@ class Queue(Replicated, Generic[T]):
                 raise
             caller = self._home.open_caller
             lacks_leader = caller is not None and caller.core.leadership[2] is None
-            known = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
-            raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{known}") from error
+            hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
+            raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}") from error
 
     async def _take(self, lease: float) -> Job[T] | None:
         try:

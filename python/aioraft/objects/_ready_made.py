@@ -1,5 +1,5 @@
-"""The ready-made objects `Dict`, `Counter`, `Set`, `List` and `Map`. Add new ones to the lists in `_cli`, too:
-`_content` and `_serve_node`.
+"""The ready-made objects `Dict`, `Counter`, `Set`, `List` and `Map`. A new class must also be listed in
+`_cli/_content.py` and `_cli/_serve_node.py`.
 """
 
 from __future__ import annotations
@@ -11,18 +11,18 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 from ._replicated import Local, Replicated, command, query
 from ._values import Table, encoder
-from ._waiting import GONE, Changes, Deadlines, RemoteChanges, Update, Watch
+from ._waiting import DELETED, Changes, Deadlines, RemoteChanges, Update, Watch
 
 __all__ = ["Counter", "Dict", "List", "Map", "Set"]
 
 V = TypeVar("V")
 
-_PART: Final = 1000
-"""About how many keys a part of `_Order` has. Sorting them takes well under a millisecond."""
+_PARTITION_KEYS: Final = 1000
+"""About how many keys a part of `_KeyIndex` has. Sorting them takes well under a millisecond."""
 
 
-class _Order:
-    """The keys of a table in order, for reading them page by page without going over all of them.
+class _KeyIndex:
+    """A sorted index of a table's keys, so that a page of keys can be read without scanning all of them.
 
     Reading the first page divides the keys into parts, each with a range of keys. Reading a page sorts only the parts
     that it needs. Until it is sorted, a part may contain deleted and repeated keys.
@@ -34,7 +34,7 @@ class _Order:
         """The lower bounds of all parts but the first."""
         self.parts: list[list[str]] = []
         """Empty until the first page is read."""
-        self._room = 0
+        self._inserts_left = 0
         """How many more keys can be added before the parts are dropped. By then the parts have grown too long, or no
         call reads pages any more."""
 
@@ -43,35 +43,35 @@ class _Order:
         if key in self._items:
             return
         self.parts[bisect_right(self._bounds, key)].append(key)
-        self._room -= 1
-        if not self._room:
+        self._inserts_left -= 1
+        if not self._inserts_left:
             self.forget()
 
     def forget(self) -> None:
         """Drop the parts: the next page divides the keys again."""
         self._bounds, self.parts = [], []
 
-    def behind(self, after: str | None, prefix: str) -> Iterator[str]:
+    def keys_after(self, after: str | None, prefix: str) -> Iterator[str]:
         """Iterate over the keys after `after` that begin with `prefix`."""
         if not self.parts:
-            self._divide()
+            self._partition()
         first = prefix if after is None else max(after, prefix)
-        for place in range(bisect_right(self._bounds, first), len(self.parts)):
-            self.parts[place].sort()
-            part = self.parts[place] = [key for key in dict.fromkeys(self.parts[place]) if key in self._items]
+        for position in range(bisect_right(self._bounds, first), len(self.parts)):
+            self.parts[position].sort()
+            part = self.parts[position] = [key for key in dict.fromkeys(self.parts[position]) if key in self._items]
             for key in islice(part, bisect_left(part, first), None):
                 if not key.startswith(prefix):
                     return
                 if key != after:
                     yield key
 
-    def _divide(self) -> None:
+    def _partition(self) -> None:
         keys = list(self._items)
-        bounds = sorted(keys[_PART::_PART])
+        bounds = sorted(keys[_PARTITION_KEYS::_PARTITION_KEYS])
         parts: list[list[str]] = [[] for _ in range(len(bounds) + 1)]
-        self._room = len(keys) + _PART
-        for place, key in zip(map(bisect_right, repeat(bounds), keys), keys, strict=True):
-            parts[place].append(key)
+        self._inserts_left = len(keys) + _PARTITION_KEYS
+        for position, key in zip(map(bisect_right, repeat(bounds), keys), keys, strict=True):
+            parts[position].append(key)
         self._bounds, self.parts = bounds, parts
 
 
@@ -91,12 +91,12 @@ class Dict(Replicated, Generic[V]):
     """The replicated time at which a key expires, for keys that do."""
     _deadlines: Local[Deadlines[str]]
     _changes: Local[Changes[V]]
-    _order: Local[_Order]
+    _order: Local[_KeyIndex]
 
     def __init__(self) -> None:
         self._deadlines = Deadlines(self, self._ends)
         self._changes = Changes(self, self._under)
-        self._order = _Order(self._items)
+        self._order = _KeyIndex(self._items)
 
     @command
     def put(self, key: str, value: V, ttl: float | None = None) -> None:
@@ -157,7 +157,7 @@ class Dict(Replicated, Generic[V]):
         self._items.clear()
         self._ends.clear()
         self._deadlines.restart()
-        self._changes.begin_anew()
+        self._changes.reset()
         self._order.forget()
 
     @query
@@ -178,7 +178,7 @@ class Dict(Replicated, Generic[V]):
         """
         if limit is None:
             return sorted(key for key in self._items if key.startswith(prefix) and (after is None or key > after))
-        return list(islice(self._order.behind(after, prefix), max(limit, 0)))
+        return list(islice(self._order.keys_after(after, prefix), max(limit, 0)))
 
     @query
     def size(self) -> int:
@@ -217,7 +217,7 @@ class Dict(Replicated, Generic[V]):
     def _remove(self, key: str) -> None:
         del self._items[key]
         if self._changes.is_watched:
-            self._changes.add(key, GONE)
+            self._changes.add(key, DELETED)
 
     def wake(self) -> None:
         """Remove expired keys."""
@@ -226,7 +226,7 @@ class Dict(Replicated, Generic[V]):
 
     def load(self, saved: None) -> None:
         self._deadlines.restart()
-        self._changes.begin_anew()
+        self._changes.reset()
         self._order.forget()
 
 
@@ -444,43 +444,43 @@ class Map(Replicated, Generic[K, V]):
     @command
     def put(self, key: K, value: V) -> None:
         """Store a value."""
-        self._items[_written(key)] = (key, value)
+        self._items[_encode_key(key)] = (key, value)
 
     @command
     def update(self, items: dict[K, V]) -> None:
         """Store several values."""
         for key, value in items.items():
-            self._items[_written(key)] = (key, value)
+            self._items[_encode_key(key)] = (key, value)
 
     @command
     def setdefault(self, key: K, value: V) -> V:
         """Store a value if the key has none; return the value that it has now."""
-        return self._items.setdefault(_written(key), (key, value))[1]
+        return self._items.setdefault(_encode_key(key), (key, value))[1]
 
     @command
     def compare_and_set(self, key: K, expected: V | None, value: V) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
         if self._get(key) != expected:
             return False
-        self._items[_written(key)] = (key, value)
+        self._items[_encode_key(key)] = (key, value)
         return True
 
     @command
     def pop(self, key: K) -> V | None:
         """Remove a key; return its value, or None."""
-        return self._items.pop(_written(key), (key, None))[1]
+        return self._items.pop(_encode_key(key), (key, None))[1]
 
     @command
     def delete(self, key: K) -> bool:
         """Remove a key; return whether it was there."""
-        return self._items.pop(_written(key), None) is not None
+        return self._items.pop(_encode_key(key), None) is not None
 
     @command
     def compare_and_delete(self, key: K, expected: V) -> bool:
         """Remove a key if it has the value `expected`; return whether it was removed."""
-        if _written(key) not in self._items or self._get(key) != expected:
+        if _encode_key(key) not in self._items or self._get(key) != expected:
             return False
-        del self._items[_written(key)]
+        del self._items[_encode_key(key)]
         return True
 
     @command
@@ -504,11 +504,11 @@ class Map(Replicated, Generic[K, V]):
         return len(self._items)
 
     def _get(self, key: K) -> V | None:
-        found = self._items.get(_written(key))
+        found = self._items.get(_encode_key(key))
         return None if found is None else found[1]
 
 
-def _written(key: object) -> str:
+def _encode_key(key: object) -> str:
     """Return the encoded key as a string: the keys of a `Table` are strings or whole numbers."""
     return encoder()(key).decode("latin-1")
 

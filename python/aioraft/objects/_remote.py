@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias
 
-from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, seconds_of
+from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, resolve_timeout
 from .._core import Entry
 from .._entries import OBJECT, wait_for_room
 from .._errors import (
@@ -26,9 +26,9 @@ from .._errors import (
     RaftError,
     ReadTimeoutError,
 )
-from .._outcomes import answer_of
-from .._pacing import Deadline, paced_call, pause_after_refusals
-from ._caller import CHECK_AGAIN_S, Method, not_sent, unknown
+from .._outcomes import await_query
+from .._pacing import Deadline, paced_call, pause_after_failures
+from ._caller import CHECK_AGAIN_S, Method, describe_unknown_version, not_sent_error
 from ._replicated import check_object_name, check_objects, check_target, schema_of
 from ._values import decoder, encoder
 
@@ -39,10 +39,10 @@ if TYPE_CHECKING:
 
 __all__ = ["Admission", "Poll", "Remote"]
 
-_PAUSE_S: Final = 0.01
+_POLL_INTERVAL_MIN_S: Final = 0.01
 """The shortest time between two polls for the same condition, if entries are applied all the time."""
 
-_QUESTION_BYTES: Final = 64 * 1024
+_QUESTION_BYTES_MAX: Final = 64 * 1024
 """The most bytes of arguments that are combined into one question, because the size of a question is limited."""
 
 
@@ -50,7 +50,7 @@ class Remote:
     """Sends the calls of objects to the node that a client is connected to, and decodes the answers.
 
     Each command takes two requests: the node first checks the arguments and the version, then it proposes the command.
-    Concurrent commands share the first request (`JointAdmission`).
+    Concurrent commands share the first request (`AdmissionBatcher`).
     """
 
     entry = Entry(0, 0, b"")
@@ -65,14 +65,14 @@ class Remote:
         self.unfinished: set[asyncio.Task[None]] = set()
         self._config = config
         self._core: Core | None = None
-        self._admission: JointAdmission | None = None
+        self._admission: AdmissionBatcher | None = None
         self._methods: dict[tuple[str, str], tuple[Method, list[Method]]] = {}
         """The results of `_look_up`, by the names of the object and the command."""
         for name, target in check_objects(objects).items():
             self._adopt(name, target)
 
     def attach(self, core: Core) -> None:
-        self._core, self._admission = core, JointAdmission(core)
+        self._core, self._admission = core, AdmissionBatcher(core)
 
     def find(self, kind: type[Replicated], name: str) -> Replicated:
         """Return the object called `name`. If there is none, create it with `kind()`."""
@@ -139,22 +139,22 @@ class Remote:
             try:
                 is_admitted = await admission.admits(data, seconds)
             except ReadTimeoutError as error:
-                raise not_sent(method.signature.what, str(error)) from error
+                raise not_sent_error(method.signature.what, str(error)) from error
             if seconds is not None:
                 seconds = max(0.0, seconds - (time.monotonic() - began))
             if not is_admitted:
-                left = Deadline(seconds)
-                method = await self._admitted(calls, left)
-                data, seconds = method.head + calls[method], left.seconds()
+                deadline = Deadline(seconds)
+                method = await self._wait_for_admission(calls, deadline)
+                data, seconds = method.head + calls[method], deadline.seconds()
             if core.full:
                 seconds = await wait_for_room(core, seconds)
-            index, written = await core.propose_in_task(data, seconds, OBJECT)
+            index, encoded = await core.propose_in_task(data, seconds, OBJECT)
             try:
-                return method.signature.read(written)
+                return method.signature.read(encoded)
             except ValueError as error:
-                raise ApplyError(f"{_misread(method.signature)}, and was applied", index) from error
+                raise ApplyError(f"{_result_type_message(method.signature)}, and was applied", index) from error
         except Exception:
-            await pause_after_refusals()  # `paced_call` does this too, but adds a coroutine to each call
+            await pause_after_failures()  # `paced_call` does this too, but adds a coroutine to each call
             raise
 
     def _look_up(self, target: Replicated, name: str) -> tuple[Method, list[Method]]:
@@ -165,41 +165,46 @@ class Remote:
 
     def _check_size(self, calls: dict[Method, bytes]) -> None:
         """Raise `ProposalTooLargeError` if the arguments are too long in every version of the command."""
-        least, most = min(map(len, calls.values())), self._config.max_entry_bytes
-        if least > most:
+        smallest, limit = min(map(len, calls.values())), self._config.max_entry_bytes
+        if smallest > limit:
             raise ProposalTooLargeError(
-                f"the arguments of {next(iter(calls)).signature.what} take {least} bytes, more than "
-                f"Config.max_entry_bytes = {most}: split them, or raise the limit on every node and here"
+                f"the arguments of {next(iter(calls)).signature.what} take {smallest} bytes, more than "
+                f"Config.max_entry_bytes = {limit}: split them, or raise the limit on every node and here"
             )
 
-    async def _admitted(self, calls: dict[Method, bytes], left: Deadline) -> Method:
+    async def _wait_for_admission(self, calls: dict[Method, bytes], deadline: Deadline) -> Method:
         """Wait until every voter knows one of these versions of a command, and return that version. `calls` maps each
         version to its encoded arguments, newest first.
         """
         newest, by_version = next(iter(calls)), {method.version: method for method in calls}
-        asked = [(method.version, arguments) for method, arguments in calls.items()]
-        parts = [asked] if sum(map(len, calls.values())) <= _QUESTION_BYTES else [[call] for call in asked]
+        candidates = [(method.version, arguments) for method, arguments in calls.items()]
+        parts = (
+            [candidates] if sum(map(len, calls.values())) <= _QUESTION_BYTES_MAX else [[call] for call in candidates]
+        )
         # Poll on a timer, too: a group does not wait for a disconnected voter that has never reported its commands, and
         # a disconnection adds no log entry.
-        polls = [(Poll(self, CHECK_AGAIN_S), ask_admission(newest.target._name, newest.command, it)) for it in parts]
+        polls = [
+            (Poll(self, CHECK_AGAIN_S), encode_admission_question(newest.target._name, newest.command, part))
+            for part in parts
+        ]
         lacking: list[int] = []
         while True:
             refused: list[ConfigError] = []
             missing: list[list[int]] = []
             for poll, question in polls:
                 try:
-                    _, written = await poll.next(question, left)
+                    _, encoded = await poll.next(question, deadline)
                 except ConfigError as error:  # the nodes may know an earlier version
                     refused.append(error)
                     continue
                 except ReadTimeoutError as error:
-                    raise not_sent(newest.signature.what, str(error)) from error
+                    raise not_sent_error(newest.signature.what, str(error)) from error
                 except TimeoutError as error:
-                    raise not_sent(newest.signature.what, self._obstacle(newest.version, lacking)) from error
+                    raise not_sent_error(newest.signature.what, self._explain_wait(newest.version, lacking)) from error
                 except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
                     error.outcome = Outcome.NOT_COMMITTED
                     raise
-                version, nodes = read_admission()(written)
+                version, nodes = read_admission()(encoded)
                 if version:
                     return by_version[version]
                 missing.append(nodes)
@@ -207,10 +212,14 @@ class Remote:
                 raise refused[0]
             lacking = missing[0]
 
-    def _obstacle(self, version: int, lacking: list[int]) -> str:
+    def _explain_wait(self, version: int, lacking: list[int]) -> str:
         if self.core.leadership[2] is None:
             return "there was no leader: is a majority of the members running, and can they reach each other?"
-        return unknown(version, lacking) if lacking else "the node that this client uses was still starting: try again"
+        return (
+            describe_unknown_version(version, lacking)
+            if lacking
+            else "the node that this client uses was still starting: try again"
+        )
 
     @paced_call
     async def query(
@@ -223,11 +232,11 @@ class Remote:
         *,
         stale: bool,
     ) -> Any:
-        seconds = seconds_of(timeout, self._config.read_timeout)
+        seconds = resolve_timeout(timeout, self._config.read_timeout)
         signature = target._schema().queries[name]
-        question = ask_query(target._name, name, signature.encode(args, kwargs))
-        _, written = await answer_of(self.core.query(question, OBJECT, stale, seconds))
-        return _read(signature, written)
+        question = encode_query_question(target._name, name, signature.encode(args, kwargs))
+        _, encoded = await await_query(self.core.query(question, OBJECT, stale, seconds))
+        return _read(signature, encoded)
 
     async def until(self, target: Replicated, name: str) -> None:
         poll = self.poll()
@@ -251,7 +260,7 @@ class Poll:
         """After `pause_max_s`, repeat the question even without a new entry. With None, always wait for one."""
         self._remote = remote
         self._pause_max_s = pause_max_s
-        self._seen: int | None = None
+        self._seen_index: int | None = None
         self._asked_at = 0.0
 
     async def query(self, target: Replicated, name: str, *args: Any) -> tuple[int, Any]:
@@ -259,37 +268,37 @@ class Poll:
         result.
         """
         signature = target._schema().queries[name]
-        index, written = await self.next(ask_query(target._name, name, signature.encode(args, {})))
-        return index, _read(signature, written)
+        index, encoded = await self.next(encode_query_question(target._name, name, signature.encode(args, {})))
+        return index, _read(signature, encoded)
 
     @paced_call
-    async def next(self, question: bytes, left: Deadline | None = None) -> tuple[int, bytes]:
+    async def next(self, question: bytes, deadline: Deadline | None = None) -> tuple[int, bytes]:
         """Ask an encoded question. Return the index of the last entry that the node had applied, and the encoded
         answer.
 
         Raises TimeoutError if the node applied no new entry in time, and `ReadTimeoutError` if no node has answered.
         """
-        core, left, loop = self._remote.core, left or Deadline(None), asyncio.get_running_loop()
-        if self._seen is not None:
-            async with asyncio.timeout(left.seconds()):
+        core, deadline, loop = self._remote.core, deadline or Deadline(None), asyncio.get_running_loop()
+        if self._seen_index is not None:
+            async with asyncio.timeout(deadline.seconds()):
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._pause_max_s):
-                        await core.wait_applied(self._seen)
-                await asyncio.sleep(self._asked_at + _PAUSE_S - loop.time())
+                        await core.wait_applied(self._seen_index)
+                await asyncio.sleep(self._asked_at + _POLL_INTERVAL_MIN_S - loop.time())
         self._asked_at = loop.time()
-        index, written = await answer_of(core.query(question, OBJECT, True, left.seconds()))
-        self._seen = index
-        return index, written
+        index, encoded = await await_query(core.query(question, OBJECT, True, deadline.seconds()))
+        self._seen_index = index
+        return index, encoded
 
 
-def _read(signature: Signature, written: bytes) -> Any:
+def _read(signature: Signature, encoded: bytes) -> Any:
     try:
-        return signature.read(written)
+        return signature.read(encoded)
     except ValueError as error:
-        raise TypeError(f"{_misread(signature)}: {error}") from None
+        raise TypeError(f"{_result_type_message(signature)}: {error}") from None
 
 
-def _misread(signature: Signature) -> str:
+def _result_type_message(signature: Signature) -> str:
     return f"{signature.what} returned a type that this client's class does not declare"
 
 
@@ -326,24 +335,24 @@ Admission: TypeAlias = tuple[int, list[int]]
 
 @functools.cache
 def read_admission() -> Callable[[bytes], Admission]:
-    """Return the function that decodes the answer to `ask_admission`."""
+    """Return the function that decodes the answer to `encode_admission_question`."""
     return decoder(Admission)
 
 
-def ask_admission(target: str, command: str, calls: Sequence[tuple[int, bytes]]) -> bytes:
+def encode_admission_question(target: str, command: str, calls: Sequence[tuple[int, bytes]]) -> bytes:
     """Encode a question: which version of this command may the client send? `calls` has each version with its
     arguments, newest first.
     """
     return encoder()(("command", target, command, calls))
 
 
-def ask_query(target: str, query: str, arguments: bytes) -> bytes:
+def encode_query_question(target: str, query: str, arguments: bytes) -> bytes:
     """Encode the question for the result of a query."""
     return encoder()(("query", target, query, arguments))
 
 
-class _Question:
-    """An unsent question of `JointAdmission`: its commands, and the futures of their callers."""
+class _Batch:
+    """An unsent batch of `AdmissionBatcher`: its commands, and the futures of their callers."""
 
     def __init__(self, seconds: float | None) -> None:
         self.seconds = seconds
@@ -352,19 +361,19 @@ class _Question:
         self.bytes = 0
 
 
-class JointAdmission:
-    """Asks the client's node in one question whether it admits the commands of one iteration of the event loop.
+class AdmissionBatcher:
+    """Batches the commands of one iteration of the event loop, and asks the client's node whether it admits them.
 
     The node (`Answers` in `_objects`) only says whether it admits all of them. If not, each caller asks again by
-    itself, to learn the reason or to choose an earlier version. The callers also do so if the node's release does not
-    know this question.
+    itself, to learn the reason or to choose an earlier version. The callers also do so if the node runs an older
+    aioraft that does not support batches.
     """
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self._loop = asyncio.get_running_loop()
-        self._newest: _Question | None = None
-        """The last question, until it is sent. Commands are added only to this one, so that they keep their order."""
+        self._open_batch: _Batch | None = None
+        """The newest batch, until it is sent. Commands are added only to this one, so that they keep their order."""
 
     def admits(self, entry: bytes, seconds: float | None) -> asyncio.Future[bool]:
         """Return a future that says whether an entry with this data may be proposed. It can fail only with
@@ -375,27 +384,27 @@ class JointAdmission:
         if loop is not self._loop:  # the caller then sends its own question, which raises `WrongLoopError`
             caller.set_result(False)
             return caller
-        question = self._newest
-        if question is None or question.seconds != seconds or question.bytes + len(entry) > _QUESTION_BYTES:
-            question = self._newest = _Question(seconds)
-            loop.call_soon(self._send, question)
-        question.entries.append(entry)
-        question.callers.append(caller)
-        question.bytes += len(entry)
+        batch = self._open_batch
+        if batch is None or batch.seconds != seconds or batch.bytes + len(entry) > _QUESTION_BYTES_MAX:
+            batch = self._open_batch = _Batch(seconds)
+            loop.call_soon(self._send, batch)
+        batch.entries.append(entry)
+        batch.callers.append(caller)
+        batch.bytes += len(entry)
         return caller
 
-    def _send(self, question: _Question) -> None:
-        if self._newest is question:
-            self._newest = None
+    def _send(self, batch: _Batch) -> None:
+        if self._open_batch is batch:
+            self._open_batch = None
         try:
-            answer = self._core.query(encoder()(("entries", question.entries)), OBJECT, True, question.seconds)
+            answer = self._core.query(encoder()(("entries", batch.entries)), OBJECT, True, batch.seconds)
         except RaftError as error:
             answer = self._loop.create_future()
             answer.set_exception(error)
-        answer.add_done_callback(functools.partial(_answer, question.callers))
+        answer.add_done_callback(functools.partial(_resolve_callers, batch.callers))
 
 
-def _answer(callers: list[asyncio.Future[bool]], answer: asyncio.Future[Any]) -> None:
+def _resolve_callers(callers: list[asyncio.Future[bool]], answer: asyncio.Future[Any]) -> None:
     error = None if answer.cancelled() else answer.exception()
     admits_all = not answer.cancelled() and error is None and answer.result()[1] == encoder()(True)
     for caller in callers:

@@ -29,17 +29,17 @@ from typing import (
 
 from .._config import DEFAULT_TIMEOUT, Timeout
 from .._core import Entry
-from .._errors import ConfigError, NodeClosedError, RaftError, kind_of, shown
-from .._pacing import refuse
+from .._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
+from .._pacing import raise_paced
 from ._values import (
     ARGUMENT_LEVELS_MAX,
     ObjectCommand,
     Table,
-    changed_outside,
-    check,
+    check_encodable,
+    command_header,
     decoder,
     encoder,
-    head,
+    frozen_state_error,
     plain_types,
     writer,
 )
@@ -103,7 +103,7 @@ class Home(Protocol):
         ...
 
     def move_alarm(self) -> None:
-        """Called by `wake_at`."""
+        """Reschedule the next call of `wake`. Called by `wake_at`."""
         ...
 
     def refusal(self, what: str) -> RaftError:
@@ -228,7 +228,7 @@ class Replicated:
         found = node._find_object(cls, name)
         if not isinstance(found, cls):
             raise ConfigError(
-                f"{cls.__name__}.on({node!r}, {shown(name)}): "
+                f"{cls.__name__}.on({node!r}, {safe_repr(name)}): "
                 + ("it has no such object" if found is None else f"that is a {type(found).__name__}")
             )
         return found
@@ -256,7 +256,7 @@ class Replicated:
         object at a different entry, so a time that `load` chose would differ between the nodes.
         """
         if self._home.is_frozen:
-            raise changed_outside(f"the time of {type(self).__name__}.wake")
+            raise frozen_state_error(f"the time of {type(self).__name__}.wake")
         if at != self._alarm:
             self._alarm = at
             self._home.move_alarm()
@@ -336,7 +336,7 @@ class Command(Generic[P, R]):
         ) -> Coroutine[Any, Any, Any]:
             caller = target._home.open_caller
             if caller is None:
-                return refuse(target._home.refusal(what))
+                return raise_paced(target._home.refusal(what))
             if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
             return caller.command(target, name, args, kwargs, timeout)
@@ -364,16 +364,16 @@ class Command(Generic[P, R]):
                 f"{self.name}.before({version}): it must be a version in front of {self.version}, and each once"
             )
 
-        def keep(function: Callable[Concatenate[Any, Q], R]) -> Callable[Concatenate[Any, Q], R]:
+        def register(function: Callable[Concatenate[Any, Q], R]) -> Callable[Concatenate[Any, Q], R]:
             _check_plain(function, "command")
             self.functions[version] = function
             return function
 
-        return keep
+        return register
 
     def encode(self, name: str, /, *args: P.args, **kwargs: P.kwargs) -> bytes:
-        """Return the data of the log entry for a call of the object called `name`, as a command for a `Simulation`."""
-        return ObjectCommand(head(name, self.name, self.version) + self._signature.encode(args, kwargs))
+        """Encode a call on the object `name` as the data of a log entry. A `Simulation` can propose the result."""
+        return ObjectCommand(command_header(name, self.name, self.version) + self._signature.encode(args, kwargs))
 
     @functools.cached_property
     def _signature(self) -> Signature:
@@ -430,7 +430,7 @@ class Query(Generic[P, R]):
         ) -> Coroutine[Any, Any, Any]:
             caller = target._home.open_caller
             if caller is None:
-                return refuse(target._home.refusal(what))
+                return raise_paced(target._home.refusal(what))
             if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
             return caller.query(target, name, args, kwargs, timeout, stale=stale)
@@ -462,10 +462,10 @@ def command(function: Callable[..., Any] | None = None, /, *, version: int = 1) 
     if function is not None:
         return Command(function, version).method()
     if type(version) is not int or version < 1:
-        raise ConfigError(f"command(version={shown(version)}): versions count from 1")
+        raise ConfigError(f"command(version={safe_repr(version)}): versions count from 1")
 
-    def make(later: Callable[..., Any]) -> Any:
-        return Command[Any, Any](later, version).method()
+    def make(method: Callable[..., Any]) -> Any:
+        return Command[Any, Any](method, version).method()
 
     return make
 
@@ -525,10 +525,10 @@ def fill_in(hint: Any, known: dict[Any, Any]) -> Any:
     if isinstance(hint, TypeVar):
         return known.get(hint, Any if hint.__bound__ is None else hint.__bound__)
     free = getattr(hint, "__parameters__", ()) if typing.get_origin(hint) is not None else ()
-    return hint[tuple(fill_in(one, known) for one in free)] if free else hint
+    return hint[tuple(fill_in(variable, known) for variable in free)] if free else hint
 
 
-_PLACE: Final = re.compile(r" - at `\$\[(\d+)\]")
+_ARGUMENT_POSITION: Final = re.compile(r" - at `\$\[(\d+)\]")
 
 
 class Signature:
@@ -542,34 +542,36 @@ class Signature:
         """
         hints = {name: fill_in(hint, dict(known)) for name, hint in hints_of(function, what).items()}
         signature = inspect.signature(function)
-        _, *taken = signature.parameters.values()
-        by_name = [parameter.name for parameter in taken if parameter.kind is parameter.KEYWORD_ONLY]
-        for parameter in taken:
+        _, *params = signature.parameters.values()
+        keyword_only = [parameter.name for parameter in params if parameter.kind is parameter.KEYWORD_ONLY]
+        for parameter in params:
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD, parameter.POSITIONAL_ONLY):
                 raise ConfigError(f"{what}: its argument {parameter.name} must be an ordinary one, without * or /")
-            check(hints.get(parameter.name, Any), f"{what}: its argument {parameter.name}")
+            check_encodable(hints.get(parameter.name, Any), f"{what}: its argument {parameter.name}")
         self.what = what
-        self.function = _in_place(function, len(taken) - len(by_name), by_name) if by_name else function
+        self.function = (
+            _with_positional_args(function, len(params) - len(keyword_only), keyword_only) if keyword_only else function
+        )
         """Takes the object, then all arguments by position."""
-        self.count = len(taken)
-        self._names = [parameter.name for parameter in taken]
-        self.defaults = {one.name: one.default for one in taken if one.default is not one.empty}
+        self.count = len(params)
+        self._names = [parameter.name for parameter in params]
+        self.defaults = {param.name: param.default for param in params if param.default is not param.empty}
         # The defaults to append to a call's arguments, by the number of given ones. Calls with keyword arguments take
-        # the slower `_complete`.
+        # the slower `_bind_arguments`.
         self._missing_defaults = {}
-        if not by_name:
+        if not keyword_only:
             defaults = tuple(self.defaults.values())
             self._missing_defaults = {
-                len(taken) - count: defaults[len(defaults) - count :] for count in range(len(defaults) + 1)
+                len(params) - count: defaults[len(defaults) - count :] for count in range(len(defaults) + 1)
             }
-        self._positional_count = len(taken) - len(by_name)
-        self._signature = signature.replace(parameters=taken)
+        self._positional_count = len(params) - len(keyword_only)
+        self._signature = signature.replace(parameters=params)
         self.hints = {name: hints.get(name, Any) for name in self._names}
         """The types of the arguments, by their names."""
         self.required = [name for name in self._names if name not in self.defaults]
         self.hint = hints.get("return", Any)
         """The type of the result."""
-        check(self.hint, f"{what}: what it returns", sets=True)
+        check_encodable(self.hint, f"{what}: what it returns", sets=True)
         arguments = types.GenericAlias(tuple, tuple(hints.get(name, Any) for name in self._names))
         self.decode: Callable[[bytes], Sequence[Any]] = decoder(arguments)
         self._write = writer(arguments, ARGUMENT_LEVELS_MAX)
@@ -582,12 +584,12 @@ class Signature:
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode the arguments of a call; raises TypeError if the method does not take them."""
         rest = None if kwargs else self._missing_defaults.get(len(args))
-        args = self._complete(args, kwargs) if rest is None else args + rest
+        args = self._bind_arguments(args, kwargs) if rest is None else args + rest
         try:
             data = self._write(args)
             self.decode(data)  # as every node will
         except Exception as error:
-            raise TypeError(f"{self.what}: {self._named(str(error))}; nothing was sent") from None
+            raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
         return data
 
     def read_arguments(self, data: bytes) -> Sequence[Any]:
@@ -595,21 +597,23 @@ class Signature:
         try:
             return self.decode(data)
         except ValueError as error:
-            raise TypeError(f"{self.what}: {self._named(str(error))}; nothing was sent") from None
+            raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
 
     def copy(self, result: Any) -> Any:
         """Encode and decode a result: the copy has the declared type."""
         try:
             return self.read(self._write_result(result))
         except (TypeError, ValueError, OverflowError) as error:
-            raise TypeError(f"{self.what} returned {kind_of(result)}, where {self.hint} is declared: {error}") from None
+            raise TypeError(
+                f"{self.what} returned {describe_type(result)}, where {self.hint} is declared: {error}"
+            ) from None
 
-    def _complete(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
+    def _bind_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
         """Return all arguments by position, including those given by name and the defaults."""
-        left = dict(kwargs)
+        unused = dict(kwargs)
         try:
-            rest = [left.pop(name) if name in left else self.defaults[name] for name in self._names[len(args) :]]
-            if not left and len(args) <= self._positional_count:
+            rest = [unused.pop(name) if name in unused else self.defaults[name] for name in self._names[len(args) :]]
+            if not unused and len(args) <= self._positional_count:
                 return (*args, *rest)
         except KeyError:  # an argument without a default is missing
             pass
@@ -619,18 +623,18 @@ class Signature:
             raise TypeError(f"{self.what}: {error}; nothing was sent") from None
         return tuple(bound.arguments.values())
 
-    def _named(self, error: str) -> str:
+    def _with_argument_name(self, error: str) -> str:
         """Replace the position of an argument by its name, in an error message of msgspec."""
-        place = _PLACE.search(error)
-        return error if place is None else _PLACE.sub(f" - at `{self._names[int(place[1])]}", error)
+        position = _ARGUMENT_POSITION.search(error)
+        return error if position is None else _ARGUMENT_POSITION.sub(f" - at `{self._names[int(position[1])]}", error)
 
 
-def _in_place(function: Callable[..., Any], count: int, by_name: list[str]) -> Callable[..., Any]:
+def _with_positional_args(function: Callable[..., Any], count: int, keyword_only: list[str]) -> Callable[..., Any]:
     """Return a function that takes its keyword-only arguments by position, after the `count` others."""
 
     @functools.wraps(function)
     def call(target: object, *args: Any) -> Any:
-        return function(target, *args[:count], **dict(zip(by_name, args[count:], strict=True)))
+        return function(target, *args[:count], **dict(zip(keyword_only, args[count:], strict=True)))
 
     return call
 
@@ -644,7 +648,7 @@ Local: TypeAlias = Annotated[T, _LOCAL]
 that only this node needs, such as `Waiters`."""
 
 
-_TAKEN: Final = frozenset({"entry", "load", "now", "on", "save", "wake", "wake_at"})
+_RESERVED_NAMES: Final = frozenset({"entry", "load", "now", "on", "save", "wake", "wake_at"})
 """Names that `Replicated` itself uses."""
 
 
@@ -679,9 +683,9 @@ class Schema:
             self.state.add(name)
             if (typing.get_origin(hint) or hint) is Table:
                 self.hints[name] = self.tables[name] = (typing.get_args(hint) or (Any, Any))[1]
-                check(self.tables[name], f"{cls.__name__}.{name}")
+                check_encodable(self.tables[name], f"{cls.__name__}.{name}")
             else:
-                check(hint, f"{cls.__name__}.{name}")
+                check_encodable(hint, f"{cls.__name__}.{name}")
                 self.fields[name], self.writers[name], self.hints[name] = decoder(hint), writer(hint), hint
                 if float in plain_types(hint) and int not in plain_types(hint):
                     self._floats.add(name)
@@ -690,7 +694,7 @@ class Schema:
         members = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
         for name, member in members.items():
             what, value = f"{cls.__name__}.{name}", getattr(member, "made_by", None)
-            if isinstance(value, Command | Query) and name in _TAKEN:
+            if isinstance(value, Command | Query) and name in _RESERVED_NAMES:
                 raise ConfigError(f"{what}: every replicated object has a {name} already: rename the method")
             if isinstance(value, Command):
                 newest_first = sorted(value.functions.items(), reverse=True)
@@ -712,7 +716,7 @@ class Schema:
         not declared, or if it belongs to the state and no command runs.
         """
         if name in self.state and target._home.is_frozen:
-            raise changed_outside(f"{self._kind}.{name}")
+            raise frozen_state_error(f"{self._kind}.{name}")
         if name in self.tables:
             return self._as_table(target, name, value)
         if name in self._floats:
@@ -728,13 +732,15 @@ class Schema:
         """Return the table for an assigned table or mapping. Snapshots and the declared type need a `Table`."""
         rows: Any = value
         if not isinstance(value, Mapping):
-            raise TypeError(f"{self._kind}.{name} is a Table, and cannot be {kind_of(value)}: assign a dict or a Table")
+            raise TypeError(
+                f"{self._kind}.{name} is a Table, and cannot be {describe_type(value)}: assign a dict or a Table"
+            )
         if rows is getattr(target, name, None):
             return cast("Table[Any, Any]", rows)
         # A new table is used as it is. The table of another field is copied: after a restore, each field has its own.
         table: Table[Any, Any] = rows if isinstance(value, Table) and rows._is_new() else Table()
         if target._home is not UNATTACHED:
-            table._belong_to(target._home, self.tables[name])
+            table._attach(target._home, self.tables[name])
         table.update(dict(rows))  # encodes the values by the declared type
         return table
 
@@ -747,7 +753,7 @@ class Schema:
             try:
                 read(self.writers[name](getattr(target, name)))
             except (TypeError, ValueError, OverflowError) as error:
-                raise ConfigError(f"{kind}.{name} is {kind_of(getattr(target, name))}: {error}") from None
+                raise ConfigError(f"{kind}.{name} is {describe_type(getattr(target, name))}: {error}") from None
         for name in self.tables:
             if getattr(target, name):
                 raise ConfigError(f"{kind}.{name} has rows already: a Table begins empty; fill it by a command")
@@ -762,7 +768,7 @@ def check_objects(objects: Mapping[str, Replicated]) -> Mapping[str, Replicated]
     """Return `objects`; raises `ConfigError` unless it is a mapping from names to objects."""
     if not isinstance(objects, Mapping):
         raise ConfigError(
-            f"objects = {shown(objects)}: it must be a dict of objects by their names, which are the same on all "
+            f"objects = {safe_repr(objects)}: it must be a dict of objects by their names, which are the same on all "
             'nodes, such as {"prices": Dict[float]()}'
         )
     return objects
@@ -771,14 +777,14 @@ def check_objects(objects: Mapping[str, Replicated]) -> Mapping[str, Replicated]
 def check_object_name(name: object) -> None:
     """Raise `ConfigError` if no object can have this name."""
     if not isinstance(name, str) or not name:
-        raise ConfigError(f"objects: {shown(name)} is not a name: use a string")
+        raise ConfigError(f"objects: {safe_repr(name)} is not a name: use a string")
 
 
 def check_target(name: object, target: object) -> None:
     """Raise `ConfigError` if `target` cannot be an object of a node."""
     check_object_name(name)
     if isinstance(target, type) or not isinstance(target, Replicated):
-        raise ConfigError(f"objects[{name!r}] = {shown(target)}: it must be an instance of a Replicated class")
+        raise ConfigError(f"objects[{name!r}] = {safe_repr(target)}: it must be an instance of a Replicated class")
     if target._home is not UNATTACHED:
         raise ConfigError(f"objects[{name!r}] belongs to another node already: make a new one for each node")
     target._schema().check(target)

@@ -21,7 +21,7 @@ from typing import Any, Final, TypeAlias, TypeVar, Union, cast, get_args, get_or
 from zlib import crc32
 
 from .._core import RowDigest
-from .._errors import ConfigError, shown
+from .._errors import ConfigError, safe_repr
 
 __all__ = [
     "ARGUMENT_LEVELS_MAX",
@@ -29,16 +29,16 @@ __all__ = [
     "ObjectCommand",
     "Rows",
     "Table",
-    "changed_outside",
-    "check",
+    "can_nest_deeply",
+    "check_encodable",
+    "command_header",
     "decoder",
     "encoder",
     "form",
-    "head",
-    "nests",
+    "frozen_state_error",
     "plain_types",
     "raw",
-    "split",
+    "split_header",
     "writer",
 ]
 
@@ -48,16 +48,16 @@ V = TypeVar("V")
 Rows: TypeAlias = tuple[list[Any], list[bytes]]
 """A part of a table in a snapshot: keys, and the encoded value of each."""
 
-_ROWS: Final = 1000
+_ROWS_PER_PART: Final = 1000
 """Rows in a part of a snapshot. Reading them takes well under a millisecond."""
 
-_SEARCHED: Final = 20_000
+_SEARCH_ROWS_MAX: Final = 20_000
 """How many rows `_key_of` searches, which takes some milliseconds. The search runs only after a comparison of the
 replicas has found a difference."""
 
-_SETTLED: Final = 4
-"""While a snapshot reads `_rows`, changes of the table are deferred. Afterwards each new change is still deferred, but
-moves this many deferred ones into `_rows`, so their number shrinks."""
+_MERGES_PER_CHANGE: Final = 4
+"""How many deferred changes each new change merges into `_rows`. Changes are deferred while a snapshot reads `_rows`,
+and afterwards until all earlier ones are merged."""
 
 
 class _Unfrozen:
@@ -69,7 +69,7 @@ class _Unfrozen:
 _UNFROZEN: Final = _Unfrozen()
 
 
-def changed_outside(what: str) -> ConfigError:
+def frozen_state_error(what: str) -> ConfigError:
     """Return the error for a change outside of a command, which only this node would have."""
     return ConfigError(
         f"{what} was to be changed on this node only: the state is changed inside commands, which run on every node; "
@@ -95,14 +95,14 @@ class Table(MutableMapping[K, V]):
         "_added",
         "_changed",
         "_checksums",
-        "_gone",
+        "_deleted",
         "_has_floats",
         "_home",
-        "_is_rewritten",
+        "_keys_version",
+        "_needs_reencoding",
         "_read",
         "_reader",
         "_rows",
-        "_sizes",
         "_write",
     )
 
@@ -112,12 +112,12 @@ class Table(MutableMapping[K, V]):
         self._checksums = RowDigest()
         self._read: Callable[[bytes], V] = decoder(Any)
         self._write = writer(Any)
-        self._has_floats = self._is_rewritten = False
-        self._sizes = 0  # counts additions and removals of keys
+        self._has_floats = self._needs_reencoding = False
+        self._keys_version = 0  # counts additions and removals of keys
         # While a snapshot reads `_rows`, changes are kept in the attributes below, and moved to `_rows` afterwards.
         self._reader: weakref.ref[Generator[Rows, None, None]] | None = None
         self._changed: dict[K, bytes] = {}
-        self._gone: set[K] = set()
+        self._deleted: set[K] = set()
         self._added: OrderedDict[K, bytes] = OrderedDict()  # these come after all of `_rows`
 
     def __getitem__(self, key: K) -> V:
@@ -131,66 +131,66 @@ class Table(MutableMapping[K, V]):
             raise TypeError(f"a key of a Table is a str or an int, not {type(key).__name__}")
         data = self._write(value)
         if self._has_floats and type(value) is not float:
-            data = self._rewritten(data)  # make an `int` a `float`, as a restore does, so that digests agree
+            data = self._reencode(data)  # make an `int` a `float`, as a restore does, so that digests agree
         if self._home.is_frozen:
-            raise changed_outside("a Table")
+            raise frozen_state_error("a Table")
         if self._reader is None:
             before = self._rows.get(key)
             if before is None:
-                self._sizes += 1
+                self._keys_version += 1
             self._checksums.change(key, before, data)
             self._rows[key] = data
             return
         self._checksums.change(key, self._find(key), data)
         if key in self._added:
             self._added[key] = data
-        elif key in self._rows and key not in self._gone:
+        elif key in self._rows and key not in self._deleted:
             self._changed[key] = data
-            self._settle_values(_SETTLED)
+            self._merge_deferred_values(_MERGES_PER_CHANGE)
         else:
             self._added[key] = data
-            self._sizes += 1
-            self._settle(_SETTLED)
+            self._keys_version += 1
+            self._merge_deferred(_MERGES_PER_CHANGE)
 
     def __delitem__(self, key: K) -> None:
         data = self._rows.get(key) if self._reader is None else self._find(key)
         if data is None:
             raise KeyError(key)
         if self._home.is_frozen:
-            raise changed_outside("a Table")
+            raise frozen_state_error("a Table")
         self._checksums.change(key, data, None)
-        self._sizes += 1
+        self._keys_version += 1
         if self._reader is None:
             del self._rows[key]
             return
         if self._added.pop(key, None) is None:
             self._changed.pop(key, None)
-            self._gone.add(key)
-        self._settle(_SETTLED)
+            self._deleted.add(key)
+        self._merge_deferred(_MERGES_PER_CHANGE)
 
     def __contains__(self, key: object) -> bool:
         return key in self._rows if self._reader is None else self._find(key) is not None
 
     def __len__(self) -> int:
-        return len(self._rows) - len(self._gone) + len(self._added)
+        return len(self._rows) - len(self._deleted) + len(self._added)
 
     def __iter__(self) -> Iterator[K]:
         # Raise if keys are added or removed during the iteration. The check of `dict` is not enough: during a snapshot
         # `_rows` does not change, so that check would raise on some nodes only.
-        sizes = self._sizes
+        keys_version = self._keys_version
         for keys in (self._rows, self._added):
             for key in keys:
-                if keys is self._added or key not in self._gone:
+                if keys is self._added or key not in self._deleted:
                     yield key
-                    if self._sizes != sizes:
+                    if self._keys_version != keys_version:
                         raise RuntimeError("keys of a Table came or went during its iteration: go over list(table)")
 
     def clear(self) -> None:
         if self._home.is_frozen:
-            raise changed_outside("a Table")
+            raise frozen_state_error("a Table")
         self._rows, self._reader = {}, None  # a running snapshot continues with the former rows
-        self._changed, self._gone, self._added = {}, set(), OrderedDict()
-        self._sizes += 1
+        self._changed, self._deleted, self._added = {}, set(), OrderedDict()
+        self._keys_version += 1
         self._checksums = RowDigest()
 
     def _pop_newest(self) -> K | None:
@@ -198,7 +198,7 @@ class Table(MutableMapping[K, V]):
         if not self:
             return None
         if self._reader is None:
-            self._sizes += 1
+            self._keys_version += 1
             key, data = self._rows.popitem()
             self._checksums.change(key, data, None)
             return key
@@ -214,7 +214,7 @@ class Table(MutableMapping[K, V]):
     def _find(self, key: Any) -> bytes | None:
         if key in self._added:
             return self._added[key]
-        if key in self._gone:
+        if key in self._deleted:
             return None
         return self._changed[key] if key in self._changed else self._rows.get(key)
 
@@ -224,26 +224,26 @@ class Table(MutableMapping[K, V]):
         """Whether the table is not attached to a node yet."""
         return self._home is _UNFROZEN
 
-    def _belong_to(self, home: Any, hint: Any) -> None:
+    def _attach(self, home: Any, hint: Any) -> None:
         """Attach the table to `home`, with values of the type `hint`. It refuses changes while `home.is_frozen`."""
         self._home = home
         self._has_floats = hint is not Any and has_floats(hint)
-        self._is_rewritten = self._has_floats or (hint is not Any and nests(hint))
+        self._needs_reencoding = self._has_floats or (hint is not Any and can_nest_deeply(hint))
         self._read, self._write = decoder(hint), writer(hint)
 
     def _snapshot(self) -> Generator[Rows, None, None]:
         """Return the present rows in parts. The parts may be read later, and in another thread."""
-        self._settle(len(self._changed) + len(self._gone) + len(self._added))
+        self._merge_deferred(len(self._changed) + len(self._deleted) + len(self._added))
         if self._reader is not None:  # an earlier snapshot is still being read
             self._rows = {key: data for key in self if (data := self._find(key)) is not None}
-            self._changed, self._gone, self._added = {}, set(), OrderedDict()
+            self._changed, self._deleted, self._added = {}, set(), OrderedDict()
         reader = _parts(self._rows)
         self._reader = weakref.ref(reader)
         return reader
 
     def _restore(self, keys: list[K], values: list[bytes]) -> None:
-        if self._is_rewritten:
-            values = [self._rewritten(data) for data in values]
+        if self._needs_reencoding:
+            values = [self._reencode(data) for data in values]
         if not self._rows.keys().isdisjoint(keys):  # an object with several names has its rows repeated
             new = {key: data for key, data in zip(keys, values, strict=True) if key not in self._rows}
             keys, values = list(new), list(new.values())
@@ -259,43 +259,43 @@ class Table(MutableMapping[K, V]):
         return self._checksums.numbers()
 
     def _key_of(self, number: int) -> K | None:
-        """Return the key of the row with this number, if it is among the first `_SEARCHED` rows."""
-        return next((key for key in islice(self, _SEARCHED) if _row_number(key) == number), None)
+        """Return the key of the row with this number, if it is among the first `_SEARCH_ROWS_MAX` rows."""
+        return next((key for key in islice(self, _SEARCH_ROWS_MAX) if _row_number(key) == number), None)
 
-    def _rewritten(self, data: bytes) -> bytes:
+    def _reencode(self, data: bytes) -> bytes:
         """Encode a value again as this build does: its class may have a new field, or declare `float` for an `int`."""
         try:
             return self._write(self._read(data))
         except (TypeError, ValueError, OverflowError):  # a command that reads the value raises the error
             return data
 
-    def _is_read(self) -> bool:
+    def _is_being_read(self) -> bool:
         reader = None if self._reader is None else self._reader()
         return reader is not None and inspect.getgeneratorstate(reader) != inspect.GEN_CLOSED
 
-    def _settle(self, count: int) -> None:
+    def _merge_deferred(self, count: int) -> None:
         """Apply `count` deferred changes of each kind, if no snapshot reads the rows any more."""
-        self._settle_values(count)
-        if self._reader is None or self._changed or self._is_read():
+        self._merge_deferred_values(count)
+        if self._reader is None or self._changed or self._is_being_read():
             return
-        for _ in range(min(count, len(self._gone))):
-            del self._rows[self._gone.pop()]
+        for _ in range(min(count, len(self._deleted))):
+            del self._rows[self._deleted.pop()]
         # New rows come last, since a deleted key may have been added again, after all others.
-        if not self._gone:
+        if not self._deleted:
             for _ in range(min(count, len(self._added))):
                 key, data = self._added.popitem(last=False)
                 self._rows[key] = data
             if not self._added:
                 self._reader = None
 
-    def _settle_values(self, count: int) -> None:
-        """Apply deferred values of existing keys, which does not disturb an iteration."""
-        if self._is_read():
+    def _merge_deferred_values(self, count: int) -> None:
+        """Apply deferred values of existing keys. Unlike adding or removing keys, this is safe during an iteration."""
+        if self._is_being_read():
             return
         for _ in range(min(count, len(self._changed))):
             key, data = self._changed.popitem()
             self._rows[key] = data
-        if not (self._changed or self._gone or self._added):
+        if not (self._changed or self._deleted or self._added):
             self._reader = None
 
 
@@ -306,8 +306,8 @@ def _row_number(key: str | int) -> int:
 
 def _parts(rows: dict[Any, bytes]) -> Generator[Rows, None, None]:
     keys, values = iter(rows), iter(rows.values())
-    while part := list(islice(keys, _ROWS)):
-        yield part, list(islice(values, _ROWS))
+    while part := list(islice(keys, _ROWS_PER_PART)):
+        yield part, list(islice(values, _ROWS_PER_PART))
 
 
 PLAIN: Final[frozenset[type]] = frozenset({bool, bytes, float, int, str, type(None)})
@@ -356,7 +356,7 @@ def raw() -> type[Any]:
     return kind
 
 
-def check(hint: Any, what: str, *, sets: bool = False) -> None:
+def check_encodable(hint: Any, what: str, *, sets: bool = False) -> None:
     """Raise `ConfigError`, about `what`, if the codec cannot encode a type, or if it contains a set, whose order
     differs between nodes. `sets` allows sets.
     """
@@ -377,7 +377,7 @@ def check(hint: Any, what: str, *, sets: bool = False) -> None:
             )
 
 
-def nests(hint: Any) -> bool:
+def can_nest_deeply(hint: Any) -> bool:
     """Whether values of a type can be nested to any depth.
 
     True for all classes: a class can contain itself, and msgspec also encodes the fields that a subclass adds.
@@ -402,15 +402,15 @@ def has_floats(hint: Any) -> bool:
 
 def _type_parts(root: Any, inspect: Any) -> Iterator[Any]:
     """Yield a type and all types that it contains, each once. Types may contain each other."""
-    waiting, seen = [root], set[int]()
-    while waiting:
-        part = waiting.pop()
+    stack, seen = [root], set[int]()
+    while stack:
+        part = stack.pop()
         if isinstance(part, tuple):
-            waiting.extend(cast("Iterable[Any]", part))
+            stack.extend(cast("Iterable[Any]", part))
         elif isinstance(part, (inspect.Type, inspect.Field)) and id(part) not in seen:
             seen.add(id(part))
             yield part
-            waiting.extend(getattr(part, name) for name in part.__struct_fields__)
+            stack.extend(getattr(part, name) for name in part.__struct_fields__)
 
 
 @functools.cache
@@ -424,7 +424,7 @@ def form(hint: Any) -> int:
 
 
 def plain_types(hint: Any) -> frozenset[type]:
-    """Return those of `PLAIN` whose values the codec returns unchanged when it expects the type `hint`."""
+    """Return the types in `PLAIN` whose values the codec returns unchanged when it expects the type `hint`."""
     if get_origin(hint) in (Union, types.UnionType):
         return frozenset(kind for member in get_args(hint) for kind in plain_types(member))
     if hint is Any:
@@ -439,7 +439,7 @@ _LEVELS_MAX: Final = 200
 """How deeply containers may be nested in the state and in results. This limit is higher, so that a command can put an
 argument into a container."""
 
-_NO_LEVEL: Final = bytes({*range(256)} - {*range(0x80, 0xA0), *range(0xDC, 0xE0)})
+_NON_CONTAINER_BYTES: Final = bytes({*range(256)} - {*range(0x80, 0xA0), *range(0xDC, 0xE0)})
 """The bytes that cannot begin an array or a map in MessagePack. They include ASCII."""
 
 
@@ -449,22 +449,22 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX) -> Callable[[object], bytes
     itself.
     """
     encode = encoder()
-    if not nests(hint):
+    if not can_nest_deeply(hint):
         return encode
-    deeper: list[Any] = []
+    probe: list[Any] = []  # twice as deep as the limit: tests whether enough stack is left
     for _ in range(2 * levels_max):
-        deeper = [deeper]
+        probe = [probe]
 
     def write(value: object) -> bytes:
         try:
             data = encode(value)
-            # Each level begins with a byte that is not in `_NO_LEVEL`. Count levels only if there are many such bytes.
-            if len(data) <= levels_max or len(data.translate(None, _NO_LEVEL)) <= levels_max:
+            # Each level begins with a byte outside `_NON_CONTAINER_BYTES`. Count levels only if there are many of them.
+            if len(data) <= levels_max or len(data.translate(None, _NON_CONTAINER_BYTES)) <= levels_max:
                 return data
             if not _is_deeper(value, levels_max):
                 return data
         except RecursionError:
-            encode(deeper)  # raises RecursionError if the stack was nearly full before: then the value is not at fault
+            encode(probe)  # raises RecursionError if the stack was nearly full before: then the value is not at fault
         raise TypeError(f"nested deeper than {levels_max} levels")
 
     return write
@@ -474,16 +474,16 @@ def _is_deeper(value: object, levels_max: int) -> bool:
     """Whether a value has more than `levels_max` levels, counted without recursion."""
     level: list[Any] = [value]
     for _ in range(levels_max + 1):
-        held: list[Any] = []
-        for whole in level:
-            if isinstance(whole, dict):
-                held += whole
-                held += whole.values()
-            elif isinstance(whole, (list, tuple, set, frozenset)):
-                held += whole
+        children: list[Any] = []
+        for container in level:
+            if isinstance(container, dict):
+                children += container
+                children += container.values()
+            elif isinstance(container, (list, tuple, set, frozenset)):
+                children += container
             else:
-                held += _fields(whole)
-        level = [part for part in held if type(part) not in PLAIN]
+                children += _fields(container)
+        level = [part for part in children if type(part) not in PLAIN]
         if not level:
             return False
     return True
@@ -508,14 +508,16 @@ class ObjectCommand(bytes):
     __slots__ = ()
 
 
-def head(name: str, command: str, version: int) -> bytes:
+def command_header(name: str, command: str, version: int) -> bytes:
     """Return the beginning of an entry: a length in one byte, then "object/command/version"."""
     text = f"{name}/{command}/{version}".encode()
     if len(text) > _HEAD_BYTES_MAX:
-        raise ConfigError(f"the object {shown(name)} has too long a name for its command {command}: {len(text)} bytes")
+        raise ConfigError(
+            f"the object {safe_repr(name)} has too long a name for its command {command}: {len(text)} bytes"
+        )
     return bytes([len(text)]) + text
 
 
-def split(data: bytes) -> tuple[bytes, bytes]:
+def split_header(data: bytes) -> tuple[bytes, bytes]:
     end = data[0] + 1 if data else 0
     return data[:end], data[end:]

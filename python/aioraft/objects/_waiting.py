@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ._values import Table
 
 __all__ = [
-    "GONE",
+    "DELETED",
     "Changes",
     "Deadlines",
     "RemoteChanges",
@@ -66,12 +66,12 @@ class Waiters:
 
     def wake(self, count: int | None = None) -> None:
         """Wake the first `count` tasks, or all. Call this in commands, `Replicated.wake` and `load` only."""
-        left = count
-        while self.waiting and left != 0:
+        remaining = count
+        while self.waiting and remaining != 0:
             future, _ = self.waiting.popitem(last=False)
             if not future.done():
                 future.set_result(None)
-                left = None if left is None else left - 1
+                remaining = None if remaining is None else remaining - 1
 
 
 K = TypeVar("K", bound=str | int)
@@ -100,15 +100,15 @@ class Deadlines(Generic[K]):
         heapq.heappush(self._heap, (at, key))
         first_at, first = self._heap[0]
         # Most keys are due after the earliest one, for which `wake_at` was called already.
-        is_planned = first != key and first_at == self._owner._alarm
-        if not is_planned or len(self._heap) > 2 * len(self._times) + _OUTDATED_MAX:
-            self._plan()
+        is_scheduled = first != key and first_at == self._owner._alarm
+        if not is_scheduled or len(self._heap) > 2 * len(self._times) + _OUTDATED_MAX:
+            self._schedule_wake()
 
     def drop(self, key: K) -> None:
         """Remove the time of a key, if it has one."""
         if self._heap and key in self._times:
             del self._times[key]
-            self._plan()
+            self._schedule_wake()
 
     def due(self) -> Iterator[K]:
         """Drop the keys whose time has come, and iterate over them, the earliest first."""
@@ -120,14 +120,14 @@ class Deadlines(Generic[K]):
                     del times[key]
                     yield key
         finally:
-            self._plan()
+            self._schedule_wake()
 
     def restart(self) -> None:
-        """Start again from the times in the table."""
+        """Rebuild the schedule from the times in the table."""
         self._heap = sorted((at, key) for key, at in self._times.items())
-        self._plan()
+        self._schedule_wake()
 
-    def _plan(self) -> None:
+    def _schedule_wake(self) -> None:
         while self._heap and self._times.get(self._heap[0][1]) != self._heap[0][0]:
             heapq.heappop(self._heap)
         if len(self._heap) > 2 * len(self._times) + _OUTDATED_MAX:  # many keys were postponed or dropped
@@ -147,7 +147,7 @@ class _Gone(enum.Enum):
     GONE = "gone"
 
 
-GONE: Final = _Gone.GONE
+DELETED: Final = _Gone.GONE
 """Marks a deleted key. None would not do, since it may be a value."""
 
 
@@ -190,10 +190,10 @@ class Changes(Generic[V]):
         """The number of changes since all readers were last woken, and the sizes of their entries."""
         self._recent: deque[tuple[int, str, V | _Gone, int]] = deque()
         self._bytes = 0
-        self._complete_after = 0
+        self._complete_after = 0  # `_recent` has every change after the entry with this index
 
     def add(self, key: str, value: V | _Gone) -> None:
-        """Record the new value of a key, or `GONE`. Called by commands."""
+        """Record the new value of a key, or `DELETED`. Called by commands."""
         entry = self._owner.entry
         is_first = not self._recent or self._recent[-1][0] != entry.index
         size = len(entry.data) if is_first else 0  # one entry can change many keys
@@ -205,9 +205,9 @@ class Changes(Generic[V]):
         if self._readers:
             self._unread += 1
             self._unread_bytes += size
-            # A reader whose keys never change is woken as well, before the changes that it has not read are dropped.
-            is_time = self._unread > _KEPT // 2 or self._unread_bytes > _KEPT_BYTES // 2
-            self._wake(None if is_time else key)
+            # Wake all readers before their unread changes are dropped, even readers whose keys have not changed.
+            wakes_all = self._unread > _KEPT // 2 or self._unread_bytes > _KEPT_BYTES // 2
+            self._wake(None if wakes_all else key)
 
     def _wake(self, key: str | None = None) -> None:
         """Wake the readers of a changed key, or all."""
@@ -217,7 +217,7 @@ class Changes(Generic[V]):
             if readers.waiting and (key is None or key.startswith(prefix)):
                 readers.wake()
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Drop the recorded changes after a restore or `clear`. Readers start again with the whole content."""
         self._recent.clear()
         self._bytes = 0
@@ -262,7 +262,7 @@ class Changes(Generic[V]):
 
 
 def _update(index: int, changed: Mapping[str, V | _Gone]) -> Update[V]:
-    items = {key: value for key, value in changed.items() if value is not GONE}
+    items = {key: value for key, value in changed.items() if value is not DELETED}
     return Update(index, items, frozenset(changed.keys() - items.keys()), is_whole=False)
 
 
@@ -295,8 +295,8 @@ class Watch(AsyncIterator[Update[V]]):
         changes.watch()
         self._changes = changes
         self._prefix = prefix
-        self._through = after
-        self._found: deque[Update[V]] = deque()
+        self._position = after
+        self._buffer: deque[Update[V]] = deque()
 
     def __aiter__(self) -> Watch[V]:
         return self
@@ -304,18 +304,18 @@ class Watch(AsyncIterator[Update[V]]):
     async def __anext__(self) -> Update[V]:
         """Return the next update, waiting for it; the iteration ends when the node is closed."""
         try:
-            while not self._found:
-                newest, found = await self._changes.read(self._through, self._prefix)
-                self._found.extend(found)
+            while not self._buffer:
+                newest, found = await self._changes.read(self._position, self._prefix)
+                self._buffer.extend(found)
                 if not found:
                     # Everything up to `newest` counts as read. The caller's `after` may be higher, if it comes from
                     # another node.
-                    self._through = max(self._through or 0, newest)
+                    self._position = max(self._position or 0, newest)
                     await self._changes.wait(self._prefix)
         except NodeClosedError:
             if not self._changes.has_begun:
                 raise
             raise StopAsyncIteration from None
-        update = self._found.popleft()
-        self._through = update.index
+        update = self._buffer.popleft()
+        self._position = update.index
         return update

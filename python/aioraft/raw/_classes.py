@@ -28,14 +28,14 @@ __all__ = [
 ]
 
 
-class _Number(enum.IntEnum):
+class _NamedIntEnum(enum.IntEnum):
     def __repr__(self) -> str:
         return f"{type(self).__name__}.{self.name}"
 
     __str__ = __repr__
 
 
-class EntryType(_Number):
+class EntryType(_NamedIntEnum):
     """The type of an entry's data."""
 
     NORMAL = 0
@@ -46,7 +46,7 @@ class EntryType(_Number):
     """An encoded `ConfChangeV2`."""
 
 
-class MessageType(_Number):
+class MessageType(_NamedIntEnum):
     """The type of a message. A node sends messages of the types marked "internal" only to itself."""
 
     HUP = 0
@@ -89,7 +89,7 @@ class MessageType(_Number):
     """The receiver answers whether it would grant its vote."""
 
 
-class ConfChangeTransition(_Number):
+class ConfChangeTransition(_NamedIntEnum):
     """How a `ConfChangeV2` takes effect."""
 
     AUTO = 0
@@ -100,7 +100,7 @@ class ConfChangeTransition(_Number):
     """Through a joint configuration, which ends when an empty `ConfChangeV2` is applied."""
 
 
-class ConfChangeType(_Number):
+class ConfChangeType(_NamedIntEnum):
     """The type of a change of one member."""
 
     ADD_NODE = 0
@@ -111,7 +111,7 @@ class ConfChangeType(_Number):
     """Add a learner, which gets the log but has no vote, or make a voter a learner."""
 
 
-class StateRole(_Number):
+class StateRole(_NamedIntEnum):
     """The role of a node."""
 
     FOLLOWER = 0
@@ -120,7 +120,7 @@ class StateRole(_Number):
     PRE_CANDIDATE = 3
 
 
-class ProgressState(_Number):
+class ProgressState(_NamedIntEnum):
     """How a leader replicates to a member."""
 
     PROBE = 0
@@ -131,7 +131,7 @@ class ProgressState(_Number):
     """The leader sends no entries until a snapshot has arrived."""
 
 
-class ReadOnlyOption(_Number):
+class ReadOnlyOption(_NamedIntEnum):
     """How a leader confirms its leadership for a read."""
 
     SAFE = 0
@@ -141,14 +141,14 @@ class ReadOnlyOption(_Number):
     read can return old state if clocks drift apart or the leader's process is suspended."""
 
 
-class SnapshotStatus(_Number):
+class SnapshotStatus(_NamedIntEnum):
     """Whether a snapshot has reached its receiver."""
 
     FINISH = 0
     FAILURE = 1
 
 
-class VoteResult(_Number):
+class VoteResult(_NamedIntEnum):
     """The result of a vote."""
 
     PENDING = 0

@@ -33,23 +33,23 @@ from .._changes import ChangesMembers
 from .._config import DEFAULT_TIMEOUT, Config, Timeout
 from .._core import Entry
 from .._entries import Data
-from .._errors import ConfigError, NodeClosedError, RaftError, shown
-from .._node import _ById, _ByName, _Joining
+from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
+from .._node import _ById, _ByName, _JoinSettings
 from .._state_machine import StateMachine
 from ..coordination import Grant, _lock, _timer
 from ..objects._replicated import Replicated, fill_in
 from ._wrapping import (
     WAIT_S,
-    Bodies,
+    ContextManagerProxy,
     PerProcess,
     Proxy,
     Steps,
-    beginning,
     blocking,
-    giving,
     iterating,
-    plain,
+    non_blocking,
     proposing,
+    returning_lock,
+    returning_proxy,
     value,
     wrapped,
 )
@@ -77,7 +77,7 @@ __all__ = [
     "Tick",
     "Timer",
     "connect",
-    "without_mark",
+    "without_blocking",
 ]
 
 B = TypeVar("B", bound="Blocking")
@@ -111,7 +111,7 @@ class Commits(Steps[Entry], of=_entries.Commits):
     batches = iterating(_entries.Commits.batches)
 
 
-class Tick(Bodies["Tick"], of=_timer.Tick):
+class Tick(ContextManagerProxy["Tick"], of=_timer.Tick):
     """As `aioraft.coordination.Tick`. Its body is not cancelled when another node takes over: check `lost`."""
 
     scheduled = value(_timer.Tick, lambda tick: tick.scheduled)
@@ -131,7 +131,7 @@ class Timer(Steps[Tick], of=_timer.Timer):
     name = value(_timer.Timer, lambda timer: timer.name)
 
 
-class Term(Bodies["Term"], of=_leadership.Term):
+class Term(ContextManagerProxy["Term"], of=_leadership.Term):
     """As `aioraft.Term`. Its body is not cancelled when the node no longer leads: look at `ended`."""
 
     number = value(_leadership.Term, lambda term: term.number)
@@ -151,8 +151,8 @@ class Leading(Steps[Term], of=_leadership.Leading):
     """As `aioraft.Leading`."""
 
 
-class Lock(Bodies[Grant]):
-    """As `aioraft.coordination.Lock`, for threads: each thread that enters it waits in line by itself.
+class Lock(ContextManagerProxy[Grant]):
+    """As `aioraft.coordination.Lock`, for threads: each thread that enters it is a separate waiter.
 
     A thread cannot be cancelled when it loses the lock. Instead `Grant.lost` becomes true, and both `Grant.check` and
     the end of the `with` raise `LockLostError`.
@@ -163,11 +163,11 @@ class Lock(Bodies[Grant]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Release; raise `LockLostError` if the lock was lost while the body ran, unless the body raised by itself."""
+        """Release; raise `LockLostError` if the lock was lost while the body ran, unless the body itself raised."""
         self._leave(kind, error, trace)
 
 
-class Election(Bodies[Grant]):
+class Election(ContextManagerProxy[Grant]):
     """As `aioraft.coordination.Election`. A lost leadership is reported as for a `Lock`, by `Grant.lost`.
 
     `with` waits without a deadline until this process is elected.
@@ -233,8 +233,8 @@ class Calls(Proxy, Generic[R]):
     config = value(_client.Client, lambda calls: calls.config)
     ready = blocking(_Calls.ready)
     wait_stopped = blocking(_Calls.wait_stopped)
-    status = plain(_Calls.status)
-    metrics = plain(_Calls.metrics)
+    status = non_blocking(_Calls.status)
+    metrics = non_blocking(_Calls.metrics)
 
     propose = proposing(_Calls.propose)
     if TYPE_CHECKING:  # type checkers cannot derive an overloaded method from another
@@ -256,17 +256,17 @@ class Calls(Proxy, Generic[R]):
         propose_many = wrapped(_Calls.propose_many)
     query = blocking(_Calls.query)
     read_barrier = blocking(_Calls.read_barrier)
-    commits = giving(Commits, _Calls.commits)
+    commits = returning_proxy(Commits, _Calls.commits)
 
     leadership = iterating(_Calls.leadership)
     wait_for_leader = blocking(_Calls.wait_for_leader)
 
     locks = blocking(_Calls.locks)
-    lock = beginning(Lock, _Calls.lock)
-    semaphore = beginning(Lock, _Calls.semaphore)
-    election = beginning(Election, _Calls.election)
-    every = giving(Timer, _Calls.every)
-    cron = giving(Timer, _Calls.cron)
+    lock = returning_lock(Lock, _Calls.lock)
+    semaphore = returning_lock(Lock, _Calls.semaphore)
+    election = returning_lock(Election, _Calls.election)
+    every = returning_proxy(Timer, _Calls.every)
+    cron = returning_proxy(Timer, _Calls.cron)
 
     @overload
     def object(self, kind: type[B], name: str) -> B: ...
@@ -327,9 +327,9 @@ class Client(Calls[Any]):
     def groups(self, kind: str, make: Callable[[], Replicated]) -> ClientGroups[Any]: ...
     def groups(self, kind: str, make: Any) -> ClientGroups[Any]:
         """Return the groups of this kind: see `aioraft.Client.groups`, and `Node.groups` for `make`."""
-        made = without_mark(make)
+        factory = without_blocking(make)
         # This does not connect, and the proxy finds its target again in a forked child, which has its own client.
-        groups = ClientGroups[Any](self._per_process, lambda client: client.groups(kind, made))
+        groups = ClientGroups[Any](self._per_process, lambda client: client.groups(kind, factory))
         groups._target(self._per_process.runner())  # checks the arguments
         return groups
 
@@ -364,8 +364,8 @@ class _ReplicaCalls(Calls[R]):
 
     snapshot = blocking(_Node.snapshot)
     transfer_leader = blocking(_Node.transfer_leader)
-    leading = giving(Leading, _Node.leading)
-    members = plain(ChangesMembers.members)
+    leading = returning_proxy(Leading, _Node.leading)
+    members = non_blocking(ChangesMembers.members)
 
     @property
     def state_machine(self) -> StateMachine[R]:
@@ -379,14 +379,14 @@ class Group(_ReplicaCalls[Any], Generic[G], of=_groups.Group):
 
     def __init__(self, per_process: PerProcess, find: Callable[[Any], Any]) -> None:
         Proxy.__init__(self, per_process, find)
-        self._made_at = per_process.runner()
+        self._created_by_runner = per_process.runner()
 
     def start(self) -> None:
         """Do nothing: a group starts with its node."""
 
     def close(self) -> None:
         """End this process's connection to the group. There is one only if the process keeps no copy of the group."""
-        if self._per_process.runner() is self._made_at:  # not in a forked child
+        if self._per_process.runner() is self._created_by_runner:  # not in a forked child
             with contextlib.suppress(NodeClosedError):
                 self._run(lambda group: group.aclose())
 
@@ -467,10 +467,10 @@ class Node(_ReplicaCalls[R]):
 
     @overload
     @classmethod
-    def join(cls, *, state_machine: StateMachine[T], **settings: Unpack[_Joining]) -> Node[T]: ...
+    def join(cls, *, state_machine: StateMachine[T], **settings: Unpack[_JoinSettings]) -> Node[T]: ...
     @overload
     @classmethod
-    def join(cls, *, state_machine: None = ..., **settings: Unpack[_Joining]) -> Node[Never]: ...
+    def join(cls, *, state_machine: None = ..., **settings: Unpack[_JoinSettings]) -> Node[Never]: ...
     @classmethod
     def join(cls, *, name: str, seeds: Sequence[str], bootstrap_expect: int = 3, **settings: Any) -> Node[Any]:
         """Return a node that joins a cluster under a name instead of an id: see `aioraft.Node.join`."""
@@ -496,8 +496,8 @@ class Node(_ReplicaCalls[R]):
 
         See `aioraft.Node.groups`. `make` is called on the thread of the event loop.
         """
-        made = without_mark(make)
-        return cast(Groups[Any], self._run(lambda node: node.groups(kind, made, replicas=replicas)))
+        factory = without_blocking(make)
+        return cast(Groups[Any], self._run(lambda node: node.groups(kind, factory, replicas=replicas)))
 
     list_groups = blocking(_node.Node[Any].list_groups)
 
@@ -534,7 +534,7 @@ class Blocking:
     """
 
     def __new__(cls, *_args: Any, **_kwargs: Any) -> Self:
-        """Raise `ConfigError`: nodes have objects of the class without this mark."""
+        """Raise `ConfigError`: a node needs an instance of the class without the base `Blocking`."""
         raise ConfigError(
             f"{cls.__name__} is what object() returns: give a node the class that it is made from, such as those of "
             "aioraft.objects"
@@ -604,17 +604,20 @@ class Set(Blocking, objects.Set[S], Generic[S]):
 
 
 def proxy_of(per_process: PerProcess, owner: Callable[[Any], Any], kind: Any, name: str) -> Proxy:
-    """Return the object called `name`; `kind` is its class, with or without type parameters. Given the client or node,
-    `owner` returns the object's owner: that client or node, or one of its groups.
+    """Return the object called `name`; `kind` is its class, with or without type parameters.
+
+    `owner` takes the client or node, and returns the object's owner: that client or node, or one of its groups.
     """
-    plain = without_mark(kind)
-    origin: Any = typing.get_origin(plain) or plain
+    node_class = without_blocking(kind)
+    origin: Any = typing.get_origin(node_class) or node_class
     if not isinstance(origin, type) or not issubclass(origin, Replicated):
-        raise ConfigError(f"object({shown(kind)}, {shown(name)}): it must be a Replicated class, such as Dict[float]")
+        raise ConfigError(
+            f"object({safe_repr(kind)}, {safe_repr(name)}): it must be a Replicated class, such as Dict[float]"
+        )
 
     def find(service: Any) -> Replicated:
         calls = owner(service)
-        calls._find_object(plain, name)  # a client creates the object here, with its type parameters
+        calls._find_object(node_class, name)  # a client creates the object here, with its type parameters
         found: Replicated = origin.on(calls, name)
         return found
 
@@ -631,18 +634,18 @@ def proxy_of_state(per_process: PerProcess, group: _groups.Group[Any]) -> Any:
     return _proxies(cast(Any, type(state)))(per_process, lambda _: state)
 
 
-def without_mark(kind: Any) -> Any:
+def without_blocking(kind: Any) -> Any:
     """Return `kind` without the base `Blocking`: the class that the nodes use, with its type parameters."""
     origin = typing.get_origin(kind) or kind
     if not isinstance(origin, type) or not issubclass(origin, Blocking):
         return kind
     bases = vars(origin).get("__orig_bases__", origin.__bases__)  # not inherited ones, which are those of a base class
     base = next(base for base in bases if issubclass(typing.get_origin(base) or base, Replicated))
-    known = dict(zip(getattr(origin, "__parameters__", ()), typing.get_args(kind), strict=False))
-    return without_mark(fill_in(base, known))
+    type_arguments = dict(zip(getattr(origin, "__parameters__", ()), typing.get_args(kind), strict=False))
+    return without_blocking(fill_in(base, type_arguments))
 
 
-class _Object(Proxy):
+class _ObjectProxy(Proxy):
     """The base of the proxies of all objects."""
 
     def __getattr__(self, name: str) -> Never:
@@ -660,4 +663,4 @@ def _proxies(kind: Any) -> Callable[[PerProcess, Callable[[Any], Any]], Proxy]:
         for name, method in inspect.getmembers(kind, inspect.isfunction)
         if not name.startswith("_") and not hasattr(Replicated, name)
     }
-    return type(kind.__name__, (_Object,), methods)
+    return type(kind.__name__, (_ObjectProxy,), methods)

@@ -37,18 +37,18 @@ if TYPE_CHECKING:
 
 __all__ = [
     "WAIT_S",
-    "Bodies",
+    "ContextManagerProxy",
+    "KeyedCache",
     "LoopThread",
     "PerProcess",
     "Proxy",
-    "Renewed",
     "Steps",
-    "beginning",
     "blocking",
     "is_process_ending",
     "iterating",
-    "plain",
+    "non_blocking",
     "proposing",
+    "returning_lock",
     "value",
     "wrapped",
 ]
@@ -93,31 +93,31 @@ class Runner:
     def __init__(self, make: Callable[[], Service], *, connects: bool) -> None:
         """`connects` is true for a client: it is started by its first call."""
         self._make = make
-        self._connects = connects
+        self._is_client = connects
         self.service = make()
         self.thread = LoopThread(self._aclose)
         self.is_open = not connects
         self._opening: asyncio.Task[None] | None = None
 
-    def run(self, proxy: Proxy, do: Callable[[Any], Any]) -> Any:
-        """Call `do` with the target of `proxy`. This method and those below run on the loop's thread."""
-        return do(proxy._target(self)) if self.is_open else self._open_and_run(proxy, do)
+    def run(self, proxy: Proxy, action: Callable[[Any], Any]) -> Any:
+        """Call `action` with the target of `proxy`. This method and those below run on the loop's thread."""
+        return action(proxy._target(self)) if self.is_open else self._open_and_run(proxy, action)
 
-    async def _open_and_run(self, proxy: Proxy, do: Callable[[Any], Any]) -> Any:
+    async def _open_and_run(self, proxy: Proxy, action: Callable[[Any], Any]) -> Any:
         await self._open()
-        result = do(proxy._target(self))
+        result = action(proxy._target(self))
         return await result if inspect.iscoroutine(result) else result
 
     async def start(self) -> None:
         """Start the node, or the client unless it has connected already."""
-        await (self._open() if self._connects else self.service.start())
+        await (self._open() if self._is_client else self.service.start())
 
     async def _open(self) -> None:
-        """Connect, once for all threads."""
+        """Connect the client. All threads share one attempt."""
         if not self.is_open:
             if self._opening is None:
                 self._opening = asyncio.create_task(self._connect())
-                self._opening.add_done_callback(_retrieve)
+                self._opening.add_done_callback(_retrieve_exception)
             await asyncio.shield(self._opening)  # if one thread is interrupted, the others still wait
 
     async def _connect(self) -> None:
@@ -136,10 +136,10 @@ class Runner:
 
 
 class PerProcess:
-    """Has the `Runner` of this process, and makes another one in each forked child."""
+    """Holds the `Runner` of this process, and makes another one in each forked child."""
 
     def __init__(self, make: Callable[[], Service], *, connects: bool) -> None:
-        self._runners = Renewed[Runner]()
+        self._runners = KeyedCache[Runner]()
         self._make = functools.partial(Runner, make, connects=connects)
         self.runner()  # checks the arguments
 
@@ -148,7 +148,7 @@ class PerProcess:
 
     def __del__(self) -> None:
         """Close the client or node, because nothing can use it any more."""
-        runner = self._runners.made_here()
+        runner = self._runners.get_for_process()
         if runner is not None:
             runner.thread.close_soon()
 
@@ -172,24 +172,24 @@ class Proxy:
         """`find` returns the target, given the client or node that it belongs to."""
         self._per_process = per_process
         self._find = find
-        self._found = Renewed[Any]()
+        self._cached_target = KeyedCache[Any]()
 
     def _target(self, runner: Runner) -> Any:
-        """Return the target. A forked child, or a client that was made again, has another one."""
+        """Return the target. It is looked up again in a forked child, and after the client was replaced."""
         service = runner.service
-        return self._found.of(service, lambda: self._find(service))
+        return self._cached_target.of(service, lambda: self._find(service))
 
-    def _open_target(self) -> Any:
+    def _target_if_connected(self) -> Any:
         """Return the target if its client is connected, else None."""
         runner = self._per_process.runner()
         return self._target(runner) if runner.is_open else None
 
-    def _run(self, do: Callable[[Any], Any], begin: Callable[[Any], bool] | None = None) -> Any:
-        """Call `do` with the target on the loop's thread; wait for what it returns. See `LoopThread.call`."""
+    def _run(self, action: Callable[[Any], Any], begin: Callable[[Any], bool] | None = None) -> Any:
+        """Call `action` with the target on the loop's thread; wait for what it returns. See `LoopThread.call`."""
         runner = self._per_process.runner()
-        return self._shown(runner.thread.call(runner.run, self, do, begin=begin))
+        return self._wrap_result(runner.thread.call(runner.run, self, action, begin=begin))
 
-    def _shown(self, result: Any) -> Any:
+    def _wrap_result(self, result: Any) -> Any:
         """Return `result`, or its proxy if it can be used only on the loop's thread."""
         proxy = _proxy_for(type(result))  # type: ignore[arg-type] # classes are hashable
         return result if proxy is None else proxy(self._per_process, lambda _: result)
@@ -217,8 +217,8 @@ class Steps(Proxy, Iterator[T]):
         try:
             if not self._arrived:
                 self._run(self._step)
-            item: T = self._shown(self._arrived[0])
-            del self._arrived[0]  # no calls from here on: a signal handler could run after one, and the item be lost
+            item: T = self._wrap_result(self._arrived[0])
+            del self._arrived[0]  # no function calls after this: a signal handler could raise, and lose the item
             return item
         except StopAsyncIteration:
             raise StopIteration from None
@@ -227,12 +227,12 @@ class Steps(Proxy, Iterator[T]):
         self._arrived.append(await anext(steps))
 
 
-class Bodies(Proxy, Generic[T]):
+class ContextManagerProxy(Proxy, Generic[T]):
     """The proxy of an asynchronous context manager. It offers `with`, whose body runs on the thread that enters it."""
 
     def __init__(self, per_process: PerProcess, find: Callable[[Any], Any]) -> None:
         super().__init__(per_process, find)
-        self._bodies: list[_Body] = []  # those of all threads
+        self._bodies: list[_Body] = []  # the running `with` bodies of all threads
 
     def __enter__(self) -> T:
         """Wait until the body may begin, for example until a lock is free."""
@@ -251,7 +251,7 @@ class Bodies(Proxy, Generic[T]):
     def _leave(self, kind: type[BaseException] | None, error: BaseException | None, trace: Any) -> bool:
         body: _Body | None = None
         try:
-            body = self._own()
+            body = self._current_body()
             if body.runner is not self._per_process.runner():
                 return False  # in a forked child: the lock belongs to the parent, which releases it
             self._bodies.remove(body)
@@ -261,7 +261,7 @@ class Bodies(Proxy, Generic[T]):
                 body.granted.check()
             return False
         except BaseException:  # such as Ctrl-C before the loop has the call
-            body = body or self._own()
+            body = body or self._current_body()
             if body in self._bodies:
                 self._bodies.remove(body)
             body.runner.thread.post(body.abandon, kind)
@@ -269,13 +269,13 @@ class Bodies(Proxy, Generic[T]):
 
     def _is_inside(self) -> bool:
         """Whether this thread runs a body."""
-        here, runner = threading.get_ident(), self._per_process.runner()  # a forked child is not inside
-        return any(body.thread_id == here and body.runner is runner for body in tuple(self._bodies))
+        thread_id, runner = threading.get_ident(), self._per_process.runner()  # a forked child is not inside
+        return any(body.thread_id == thread_id and body.runner is runner for body in tuple(self._bodies))
 
-    def _own(self) -> _Body:
+    def _current_body(self) -> _Body:
         """Return this thread's body, or else the newest one: a thread may close another thread's exit stack."""
-        bodies, here = tuple(self._bodies), threading.get_ident()  # a copy, because other threads may leave theirs
-        return next((body for body in reversed(bodies) if body.thread_id == here), bodies[-1])
+        bodies, thread_id = tuple(self._bodies), threading.get_ident()  # a copy, because other threads may leave theirs
+        return next((body for body in reversed(bodies) if body.thread_id == thread_id), bodies[-1])
 
 
 class _Body:
@@ -285,19 +285,19 @@ class _Body:
         self.runner = runner
         self.thread_id = threading.get_ident()
         self.granted: Any = None
-        self._holding: asyncio.Task[bool] | None = None
-        self._left: asyncio.Future[tuple[Any, Any, Any]] | None = None
+        self._task: asyncio.Task[bool] | None = None
+        self._exit_info: asyncio.Future[tuple[Any, Any, Any]] | None = None
 
     async def enter(self, manager: Any) -> None:
         loop = asyncio.get_running_loop()
         entered: asyncio.Future[None] = loop.create_future()
-        self._left = loop.create_future()
-        self._holding = loop.create_task(self._hold(manager, entered, self._left))
-        self._holding.add_done_callback(_retrieve)
+        self._exit_info = loop.create_future()
+        self._task = loop.create_task(self._hold(manager, entered, self._exit_info))
+        self._task.add_done_callback(_retrieve_exception)
         await entered
 
     async def _hold(
-        self, manager: Any, entered: asyncio.Future[None], left: asyncio.Future[tuple[Any, Any, Any]]
+        self, manager: Any, entered: asyncio.Future[None], exit_info: asyncio.Future[tuple[Any, Any, Any]]
     ) -> bool:
         try:
             self.granted = await manager.__aenter__()
@@ -307,31 +307,31 @@ class _Body:
             return False
         if not entered.done():
             entered.set_result(None)
-        while not left.done():
+        while not exit_info.done():
             try:
-                await asyncio.wait([left])
+                await asyncio.wait([exit_info])
             except asyncio.CancelledError:
-                # For example, the lock is lost. A thread cannot be cancelled: it learns of this by `Grant.lost` and
-                # `check`.
+                # For example, the lock is lost. The body's thread cannot be cancelled: it must use `Grant.lost` or
+                # `Grant.check`.
                 if self.runner.thread.is_over:
                     raise
-        return bool(await manager.__aexit__(*left.result()))
+        return bool(await manager.__aexit__(*exit_info.result()))
 
-    async def leave(self, *how: Any) -> bool:
+    async def leave(self, *exit_info: Any) -> bool:
         """End the `async with` with the exception of the body, if any; return whether that is suppressed."""
-        if self._left is None or self._holding is None:
+        if self._exit_info is None or self._task is None:
             return False
-        self._left.set_result(how)
-        return await asyncio.shield(self._holding)
+        self._exit_info.set_result(exit_info)
+        return await asyncio.shield(self._task)
 
     def abandon(self, kind: type[BaseException] | None) -> None:
         """Stop waiting, and release the lock. `kind` is the exception that has ended the body."""
-        if self._holding is not None and self._left is not None and not self._left.done():
-            self._left.set_result((kind, None, None))
-            self._holding.cancel()
+        if self._task is not None and self._exit_info is not None and not self._exit_info.done():
+            self._exit_info.set_result((kind, None, None))
+            self._task.cancel()
 
 
-def _retrieve(task: asyncio.Task[Any]) -> None:
+def _retrieve_exception(task: asyncio.Task[Any]) -> None:
     """Retrieve the exception of a task, so that asyncio does not report it when no call waits for it any more."""
     if not task.cancelled():
         task.exception()
@@ -353,13 +353,13 @@ def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -
 
     def call(proxy: Proxy, /, *args: Any, **kwargs: Any) -> Any:
         begin: Callable[[Any], bool] | None = None
-        target = None if kwargs or len(args) != 1 else proxy._open_target()
+        target = None if kwargs or len(args) != 1 else proxy._target_if_connected()
         if target is not None and target._running is not None:
             core: Core = target._running
             begin = functools.partial(core.propose_for_thread, data=args[0], timeout=target._propose_timeout)
         return proxy._run(lambda target: target.propose(*args, **kwargs), begin)
 
-    return cast(Proposing[P], _shown_as(method, call))
+    return cast(Proposing[P], _copy_metadata(method, call))
 
 
 def iterating(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> WrappedMethod[P, Steps[T]]:
@@ -367,45 +367,45 @@ def iterating(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> Wrappe
     return cast(WrappedMethod[P, Steps[T]], wrapped(method))
 
 
-def plain(method: Callable[Concatenate[Any, P], T]) -> WrappedMethod[P, T]:
+def non_blocking(method: Callable[Concatenate[Any, P], T]) -> WrappedMethod[P, T]:
     """Wrap a method that never waits."""
     return cast(WrappedMethod[P, T], wrapped(method))
 
 
-def giving(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> WrappedMethod[P, F]:
+def returning_proxy(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> WrappedMethod[P, F]:
     """Wrap a method whose result gets a `proxy`. The result belongs to this process, not to forked children."""
     return cast(WrappedMethod[P, F], wrapped(method))
 
 
-def beginning(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> WrappedMethod[P, F]:
+def returning_lock(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> WrappedMethod[P, F]:
     """Wrap a method that returns a lock or election. The call needs no connection; its result works in any process."""
-    name, limited = method.__name__, _limited(method)
+    name, add_timeout = method.__name__, _timeout_adder(method)
 
     def call(owner: Proxy, /, *args: Any, **kwargs: Any) -> F:
-        kwargs, find = limited(args, kwargs), owner._find
-        made = proxy(owner._per_process, lambda service: getattr(find(service), name)(*args, **kwargs))
-        made._target(owner._per_process.runner())  # checks the arguments
-        return made
+        kwargs, find = add_timeout(args, kwargs), owner._find
+        result = proxy(owner._per_process, lambda service: getattr(find(service), name)(*args, **kwargs))
+        result._target(owner._per_process.runner())  # checks the arguments
+        return result
 
-    return cast(WrappedMethod[P, F], _shown_as(method, call))
+    return cast(WrappedMethod[P, F], _copy_metadata(method, call))
 
 
 def wrapped(method: Callable[..., Any]) -> Callable[..., Any]:
-    name, limited = method.__name__, _limited(method)
+    name, add_timeout = method.__name__, _timeout_adder(method)
 
     def call(proxy: Proxy, /, *args: Any, **kwargs: Any) -> Any:
-        kwargs = limited(args, kwargs)
+        kwargs = add_timeout(args, kwargs)
         return proxy._run(lambda target: getattr(target, name)(*args, **kwargs))
 
-    return _shown_as(method, call)
+    return _copy_metadata(method, call)
 
 
-def _limited(method: Callable[..., Any]) -> Callable[[tuple[Any, ...], dict[str, Any]], dict[str, Any]]:
+def _timeout_adder(method: Callable[..., Any]) -> Callable[[tuple[Any, ...], dict[str, Any]], dict[str, Any]]:
     """Return a function that adds `WAIT_S` to the arguments of a call that would otherwise wait for ever."""
     if not _waits_for_ever(method):
         return lambda args, kwargs: kwargs
-    before = list(inspect.signature(method).parameters).index("timeout") - 1  # without `self`
-    return lambda args, kwargs: kwargs if len(args) > before else {"timeout": WAIT_S, **kwargs}
+    timeout_position = list(inspect.signature(method).parameters).index("timeout") - 1  # without `self`
+    return lambda args, kwargs: kwargs if len(args) > timeout_position else {"timeout": WAIT_S, **kwargs}
 
 
 def _waits_for_ever(method: Callable[..., Any]) -> bool:
@@ -414,7 +414,7 @@ def _waits_for_ever(method: Callable[..., Any]) -> bool:
     return timeout is not None and timeout.default is None and not hasattr(method, "made_by")
 
 
-def _shown_as(method: Callable[..., Any], call: Callable[..., Any]) -> Callable[..., Any]:
+def _copy_metadata(method: Callable[..., Any], call: Callable[..., Any]) -> Callable[..., Any]:
     """Give `call` the name, the docstring and the signature of `method`."""
     functools.update_wrapper(call, method)
     signature = inspect.signature(method)
@@ -442,89 +442,89 @@ class value(Generic[T]):  # noqa: N801 - in lower case, as `property`
         return self._read(proxy._target(proxy._per_process.runner()))
 
 
-_BEFORE_QUEUES: Final = 20
-"""The priority with which multiprocessing calls a function at the end of a process. Queues and pools have 10 and 15."""
+_EXIT_PRIORITY: Final = 20
+"""The priority of our finalizer in multiprocessing. It runs before those of queues (10) and pools (15)."""
 
 _STOPPED_WITHIN_S: Final = 1.0
 """How long the interpreter takes to stop its daemon threads at its end, at most."""
 
 
-class _Process:
+class _ProcessState:
     """The state of this process. Each forked child has its own."""
 
     def __init__(self) -> None:
-        self.making = threading.RLock()  # reentrant, because a signal handler may make a call as well
-        self.open: set[LoopThread] = set()
+        self.creation_lock = threading.RLock()  # reentrant, because a signal handler may make a call as well
+        self.open_threads: set[LoopThread] = set()
         self.is_ending = False
 
 
-_this = _Process()
+_process_state = _ProcessState()
 
 
-def _begin_anew() -> None:
-    global _this
-    _this = _Process()
+def _reset_after_fork() -> None:
+    global _process_state
+    _process_state = _ProcessState()
 
 
 def is_process_ending() -> bool:
-    return _this.is_ending
+    return _process_state.is_ending
 
 
-def _end() -> None:
+def _close_all_loops() -> None:
     """Close all loops at exit. The interpreter does not wait for their threads, which are daemons."""
-    _this.is_ending = True
-    threads = list(_this.open)
+    _process_state.is_ending = True
+    threads = list(_process_state.open_threads)
     for thread in threads:  # all at the same time
         thread.close_soon()
     for thread in threads:
         thread.close()
 
 
-def _end_with_multiprocessing() -> None:
-    """Call `_end` also at the end of a process that multiprocessing has started, which runs no `atexit` handlers."""
+def _register_multiprocessing_exit() -> None:
+    """Call `_close_all_loops` at the end of a child of multiprocessing, which runs no `atexit` handlers."""
     process = sys.modules.get("multiprocessing.process")
     if process is not None and process.parent_process() is not None:
         from multiprocessing.util import Finalize
 
-        Finalize(None, _join_others, exitpriority=_BEFORE_QUEUES)
+        Finalize(None, _join_threads_and_close, exitpriority=_EXIT_PRIORITY)
 
 
-def _join_others() -> None:
+def _join_threads_and_close() -> None:
     for function in reversed(vars(threading).get("_threading_atexits", ())):
         function()  # ends the threads of executors, as Python does before it joins them
     for thread in threading.enumerate():
         if not thread.daemon and thread is not threading.current_thread():
             thread.join()  # as Python does before it runs `atexit` handlers
-    _end()
+    _close_all_loops()
 
 
-os.register_at_fork(after_in_child=_begin_anew)
-atexit.register(_end)
+os.register_at_fork(after_in_child=_reset_after_fork)
+atexit.register(_close_all_loops)
 
 
-class Renewed(Generic[T]):
-    """Holds an object that belongs to a key, and makes another one when the key changes."""
+class KeyedCache(Generic[T]):
+    """A cache of one object and its key. It creates a new object when it is asked for another key."""
 
     def __init__(self) -> None:
-        self._made: tuple[object, T] | None = None
+        self._cached: tuple[object, T] | None = None
 
     def of(self, key: object, make: Callable[[], T]) -> T:
         """Return the object for `key`. Calls `make` only once, however many threads ask at the same time."""
-        made = self._made
-        if made is None or made[0] is not key:
-            with _this.making:
-                made = self._made
-                if made is None or made[0] is not key:
-                    made = self._made = key, make()
-        return made[1]
+        cached = self._cached
+        if cached is None or cached[0] is not key:
+            with _process_state.creation_lock:
+                cached = self._cached
+                if cached is None or cached[0] is not key:
+                    cached = self._cached = key, make()
+        return cached[1]
 
     def of_process(self, make: Callable[[], T]) -> T:
         """Return the object of this process; a forked child has another one than its parent."""
-        return self.of(_this, make)
+        return self.of(_process_state, make)
 
-    def made_here(self) -> T | None:
+    def get_for_process(self) -> T | None:
         """Return the object of this process if there is one."""
-        return self._made[1] if self._made is not None and self._made[0] is _this else None
+        return self._cached[1] if self._cached is not None and self._cached[0] is _process_state else None
 
 
 class LoopThread:
@@ -537,8 +537,8 @@ class LoopThread:
         self._thread: threading.Thread | None = None
         self._closing = asyncio.Event()
         self._calls: set[_Call] = set()
-        self._inbox: CallQueue  # the calls that the loop has not started yet; set by `_begin`
-        self._beginning = threading.RLock()  # held only for a moment; reentrant for signal handlers
+        self._inbox: CallQueue  # the calls that the loop has not started yet; set by `_adopt_loop`
+        self._start_lock = threading.RLock()  # held only for a moment; reentrant for signal handlers
         self._is_closed = False
         self.is_over = False
         """Whether the loop has ended, or runs only to cancel the remaining tasks."""
@@ -553,11 +553,11 @@ class LoopThread:
         raises.
         """
         if threading.current_thread() is self._thread:
-            return _here(function, args)
+            return _call_on_loop_thread(function, args)
         call = _Call(self._calls, function, args)
         try:
             if begin is None or not call.begin(begin):
-                self._pass_on(call)
+                self._enqueue(call)
             call.over.acquire()
         except BaseException:
             call.stopped = threading.Event()
@@ -569,21 +569,21 @@ class LoopThread:
             raise
         return call.result()
 
-    def _pass_on(self, call: _Call) -> None:
+    def _enqueue(self, call: _Call) -> None:
         if self._loop is None:
             self._start()
         if self._is_closed:  # if the loop closes after this check, `_run` ends the call
-            call.end(None, _closed())
+            call.end(None, _closed_error())
         else:
             self._inbox.put(call)
 
-    def _take(self) -> None:
+    def _start_queued_calls(self) -> None:
         for call in self._inbox.take():
             if not self.is_over:  # else `_run` ends it
                 call.start()
 
     def _interrupt(self, call: _Call) -> None:
-        self._take()
+        self._start_queued_calls()
         call.interrupt()
 
     def post(self, function: Callable[..., object], *args: Any) -> None:
@@ -603,60 +603,60 @@ class LoopThread:
 
     def close_soon(self) -> None:
         """Begin to close, without waiting."""
-        with self._beginning:
+        with self._start_lock:
             if self._loop is None:
-                self.is_over = True  # `_begin` checks it
+                self.is_over = True  # `_adopt_loop` checks it
         self.post(self._closing.set)
 
     def _start(self) -> None:
         """Start a loop and wait until it runs. After Ctrl-C, the next call uses this loop or starts another one."""
-        has_begun = threading.Event()
-        # A daemon, so that it still runs when `_end` is called.
-        begun = asyncio.new_event_loop(), has_begun
-        threading.Thread(target=self._run, args=begun, name="aioraft-sync", daemon=True).start()
-        has_begun.wait()
+        started = threading.Event()
+        thread_args = asyncio.new_event_loop(), started
+        # A daemon, so that it still runs when `_close_all_loops` is called.
+        threading.Thread(target=self._run, args=thread_args, name="aioraft-sync", daemon=True).start()
+        started.wait()
         if self._loop is None:
-            raise _closed()
+            raise _closed_error()
 
-    def _begin(self, loop: asyncio.AbstractEventLoop) -> bool:
+    def _adopt_loop(self, loop: asyncio.AbstractEventLoop) -> bool:
         """Use `loop`, unless this object already has a loop or was closed meanwhile. Return whether it is used."""
-        with self._beginning:
+        with self._start_lock:
             if self._loop is not None or self.is_over:
                 return False
             self._inbox = CallQueue()
-            loop.add_reader(self._inbox.fileno(), self._take)
+            loop.add_reader(self._inbox.fileno(), self._start_queued_calls)
             self._thread = threading.current_thread()
             self._loop = loop
-            if not _this.open:
-                _end_with_multiprocessing()
-            _this.open.add(self)
+            if not _process_state.open_threads:
+                _register_multiprocessing_exit()
+            _process_state.open_threads.add(self)
             return True
 
-    def _run(self, loop: asyncio.AbstractEventLoop, has_begun: threading.Event) -> None:
-        process = _this
+    def _run(self, loop: asyncio.AbstractEventLoop, started: threading.Event) -> None:
+        process = _process_state
         try:
-            is_the_one = self._begin(loop)
+            is_adopted = self._adopt_loop(loop)
         finally:
-            has_begun.set()
-        if not is_the_one:
+            started.set()
+        if not is_adopted:
             loop.close()
             return
         try:
             with asyncio.Runner(loop_factory=lambda: loop) as runner:
                 try:
-                    runner.run(self._live())
+                    runner.run(self._run_until_closed())
                 finally:
                     self.is_over = True  # the runner cancels the remaining tasks
         except RuntimeError:
             if not process.is_ending:  # asyncio starts a thread to end its executor; Python 3.12 refuses that at exit
                 raise
         finally:
-            process.open.discard(self)
+            process.open_threads.discard(self)
             self._is_closed = True
             for call in list(self._calls):  # they arrived while the loop was closing
-                call.give_up(_closed(committed=None if call.is_sent else False))
+                call.give_up(_closed_error(committed=None if call.is_sent else False))
 
-    async def _live(self) -> None:
+    async def _run_until_closed(self) -> None:
         await self._closing.wait()
         with contextlib.suppress(RaftError):
             await self._aclose()
@@ -725,8 +725,8 @@ class _Call:
         """Wait for the coroutine, and end the call. A done callback would take another turn of the loop."""
         try:
             result = await coroutine
-        except asyncio.CancelledError:  # by the end of the loop, or by `interrupt`, after which the result is not used
-            self.end(None, _closed(committed=None))
+        except asyncio.CancelledError:  # the loop has ended, or `interrupt` was called (then the result is unused)
+            self.end(None, _closed_error(committed=None))
             raise
         except BaseException as error:
             self.end(None, error)
@@ -765,7 +765,7 @@ class _Call:
         error, self._error = self._error, None
         if error is None:
             return self._result
-        if _this.is_ending and threading.current_thread().daemon:
+        if _process_state.is_ending and threading.current_thread().daemon:
             # This thread is a daemon, which the interpreter stops in a moment: wait for that. If an exit handler joins
             # this thread, the thread ends without a message.
             threading.Event().wait(_STOPPED_WITHIN_S)
@@ -776,7 +776,7 @@ class _Call:
             del error  # its traceback holds this frame
 
 
-def _here(function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+def _call_on_loop_thread(function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
     result: Any = function(*args)
     if inspect.iscoroutine(result):
         result.close()
@@ -786,5 +786,5 @@ def _here(function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
     return result
 
 
-def _closed(*, committed: bool | None = False) -> NodeClosedError:
+def _closed_error(*, committed: bool | None = False) -> NodeClosedError:
     return NodeClosedError("this client or node is closed: make another one", committed)

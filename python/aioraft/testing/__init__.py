@@ -12,6 +12,6 @@ if TYPE_CHECKING:
 
     __all__ = ["TEST_CONFIG", "Cluster", "Simulation", "SimulationError", "SimulationReport"]
 else:  # so that pytest, which loads `plugin` everywhere, does not load a node
-    from .._importing import lazily as _lazily
+    from .._importing import lazy_exports as _lazy_exports
 
-    __getattr__, __dir__ = _lazily(__name__, "._cluster", "._simulation")
+    __getattr__, __dir__ = _lazy_exports(__name__, "._cluster", "._simulation")

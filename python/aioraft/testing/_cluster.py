@@ -24,7 +24,7 @@ __all__ = ["TEST_CONFIG", "Cluster"]
 
 R = TypeVar("R")
 
-_NAME: Final = "aioraft.testing"
+_CLUSTER_NAME: Final = "aioraft.testing"
 
 TEST_CONFIG: Final = Config(election_timeout=0.3, heartbeat_interval=0.03, close_timeout=1.0)
 """The default configuration of a `Cluster`, with short timeouts for elections and for closing."""
@@ -92,7 +92,7 @@ class Cluster(Generic[R]):
             list(self._members.values()) if addresses is None else addresses,
             objects=objects,
             session_ttl=session_ttl,
-            cluster=_NAME,
+            cluster=_CLUSTER_NAME,
             config=self._config if config is None else config,
             timeout=timeout,
         )
@@ -122,7 +122,7 @@ class Cluster(Generic[R]):
                 self._ports.append(reserved_port())
                 self._members[number] = f"127.0.0.1:{self._ports[-1].getsockname()[1]}"
             for number in self._members:
-                self._nodes[number] = self._node(number)
+                self._nodes[number] = self._make_node(number)
             self._open = True
             for node in self._nodes.values():
                 await node.start()
@@ -142,15 +142,15 @@ class Cluster(Generic[R]):
 
     async def aclose(self) -> None:
         """Close all nodes that are not closed yet. For a task that holds a lock itself, see `Node.aclose`."""
-        own = [name for node in self._nodes.values() for name in node._leave_own_locks()]
+        lost_locks = [name for node in self._nodes.values() for name in node._release_own_locks()]
         try:
             await asyncio.gather(*(node.aclose() for node in self._nodes.values()))
         finally:
             for port in self._ports:
                 port.close()
             self._open = False
-        if own:
-            raise LockLostError(f"{' and '.join(own)} is lost: the task that holds it has closed the cluster")
+        if lost_locks:
+            raise LockLostError(f"{' and '.join(lost_locks)} is lost: the task that holds it has closed the cluster")
 
     def _close_from_outside(self) -> None:
         """Close all nodes after a test, from outside its event loop, which may be closed already."""
@@ -166,20 +166,20 @@ class Cluster(Generic[R]):
             port.close()
         self._open = False
 
-    def _node(self, number: int) -> Node[R]:
+    def _make_node(self, number: int) -> Node[R]:
         node = Node(
             id=number,
             members=self._members,
             data_dir=None if self._data_dir is None else self._data_dir / f"node-{number}",
             state_machine=self._factory(),
-            cluster=_NAME,
+            cluster=_CLUSTER_NAME,
             config=self._config,
         )
         node._faults = self._faults
         node._is_memory_meant = True
         return node
 
-    # What may go wrong
+    # Fault injection
 
     def partition(self, *groups: Iterable[int]) -> None:
         """Deliver messages only within each group. A node in no group is isolated.
@@ -189,7 +189,7 @@ class Cluster(Generic[R]):
         for group in groups:
             if not isinstance(group, Iterable):
                 raise ValueError(f"a group of {group!r}: it must be several nodes, such as [1, 2]")
-        sides = [frozenset(self._known(number) for number in group) for group in groups]
+        sides = [frozenset(self._check_id(number) for number in group) for group in groups]
         for source in self._nodes:
             for target in self._nodes:
                 if source != target:
@@ -203,18 +203,18 @@ class Cluster(Generic[R]):
 
     def cut(self, source: int, target: int) -> None:
         """Drop all messages from node `source` to node `target`; the other direction stays as it is."""
-        self._faults.cut(self._known(source), self._known(target))
+        self._faults.cut(self._check_id(source), self._check_id(target))
 
     def delay(self, seconds: float, *, source: int | None = None, target: int | None = None) -> None:
         """Delay all messages, or those from `source`, or those to `target`. Their order stays the same."""
-        for one, other in self._ways(source, target):
+        for one, other in self._links(source, target):
             self._faults.delay(one, other, seconds)
 
     def drop(self, share: float, *, source: int | None = None, target: int | None = None) -> None:
         """Drop a `share`, from 0 to 1, of all messages, or of those from `source`, or of those to `target`."""
         if not 0 <= share <= 1:
             raise ValueError(f"drop({share}): it must be a share of all messages, between 0 and 1")
-        for one, other in self._ways(source, target):
+        for one, other in self._links(source, target):
             self._faults.drop(one, other, share)
 
     def heal(self) -> None:
@@ -228,7 +228,7 @@ class Cluster(Generic[R]):
         The node applies nothing and its calls do not end, but consensus continues. If the node leads, it remains
         leader, and `Cluster.leader` waits until the `with` ends.
         """
-        self._faults.hang(self._known(number), True)
+        self._faults.hang(self._check_id(number), True)
         try:
             yield
         finally:
@@ -240,7 +240,7 @@ class Cluster(Generic[R]):
         Its calls fail with `FatalError`. Returns when the node has ended. The process itself continues, so the node's
         locks are not released at once, as `Config.release_locks_on_exit` would do after a real kill.
         """
-        node = self._nodes[self._known(number)]
+        node = self._nodes[self._check_id(number)]
         core = node._running
         if core is not None and core.stopped is None:
             self._faults.crash(number)
@@ -257,8 +257,8 @@ class Cluster(Generic[R]):
         """
         if self._data_dir is None:
             raise RaftError(f"node {number} cannot come back: its log was in memory; give the cluster a data_dir")
-        await self._nodes[self._known(number)].aclose()
-        self._nodes[number] = node = self._node(number)
+        await self._nodes[self._check_id(number)].aclose()
+        self._nodes[number] = node = self._make_node(number)
         await node.start()
         return node
 
@@ -277,13 +277,13 @@ class Cluster(Generic[R]):
             raise ValueError(f"node {number}: this cluster has or had a node with that id; no id is used twice")
         self._ports.append(reserved_port())
         self._members[number] = f"127.0.0.1:{self._ports[-1].getsockname()[1]}"
-        self._nodes[number] = node = self._node(number)
+        self._nodes[number] = node = self._make_node(number)
         await node.start()
         leader = await self.leader(timeout=timeout)
         await leader.add_learner(number, self._members[number], timeout=timeout)
         return node
 
-    def _known(self, number: int) -> int:
+    def _check_id(self, number: int) -> int:
         self._check_opened()
         if number not in self._nodes:
             raise ValueError(f"node {number!r}: this cluster has the nodes {', '.join(map(str, self._nodes))}")
@@ -293,7 +293,7 @@ class Cluster(Generic[R]):
         if not self._nodes:
             raise RaftError("this cluster was not opened: use it inside `async with`")
 
-    def _states(self) -> str:
+    def _describe_nodes(self) -> str:
         status = (node.status() for node in self._nodes.values())
         return "; ".join(
             f"node {it.id}: {it.role} in term {it.term}, has applied {it.python_applied} of {it.commit}"
@@ -301,14 +301,14 @@ class Cluster(Generic[R]):
         )
 
     def _others(self, number: int) -> list[int]:
-        return [other for other in self._nodes if other != self._known(number)]
+        return [other for other in self._nodes if other != self._check_id(number)]
 
-    def _ways(self, source: int | None, target: int | None) -> list[tuple[int, int]]:
-        sources = self._nodes if source is None else [self._known(source)]
-        targets = self._nodes if target is None else [self._known(target)]
+    def _links(self, source: int | None, target: int | None) -> list[tuple[int, int]]:
+        sources = self._nodes if source is None else [self._check_id(source)]
+        targets = self._nodes if target is None else [self._check_id(target)]
         return [(one, other) for one in sources for other in targets if one != other]
 
-    # What to wait for
+    # Waiting for the cluster
 
     async def leader(self, *, timeout: float = 10.0) -> Node[R]:
         """Wait until a node leads and a majority follows it, and return that node.
@@ -319,9 +319,9 @@ class Cluster(Generic[R]):
         self._check_opened()
         try:
             async with asyncio.timeout(timeout):
-                return await _first([_leading(node) for node in self._nodes.values()])
+                return await _first_result([_wait_until_leads(node) for node in self._nodes.values()])
         except TimeoutError:
-            raise TimeoutError(f"no node led a majority within {timeout:g} s: {self._states()}") from None
+            raise TimeoutError(f"no node led a majority within {timeout:g} s: {self._describe_nodes()}") from None
 
     async def wait_agreement(self, *, timeout: float = 10.0) -> int:
         """Wait until every running node has applied all that is committed, and return that index.
@@ -331,15 +331,15 @@ class Cluster(Generic[R]):
         self._check_opened()
         try:
             async with asyncio.timeout(timeout):
-                return await self._agreement()
+                return await self._wait_for_agreement()
         except TimeoutError:
-            raise TimeoutError(f"the nodes did not agree within {timeout:g} s: {self._states()}") from None
+            raise TimeoutError(f"the nodes did not agree within {timeout:g} s: {self._describe_nodes()}") from None
 
-    async def _agreement(self) -> int:
+    async def _wait_for_agreement(self) -> int:
         while True:
             barriers = (node.read_barrier(timeout=None) for node in self._nodes.values())
-            ends = await asyncio.gather(*barriers, return_exceptions=True)
-            running = [node for node, end in zip(self._nodes.values(), ends, strict=True) if _answered(end)]
+            results = await asyncio.gather(*barriers, return_exceptions=True)
+            running = [node for node, result in zip(self._nodes.values(), results, strict=True) if _is_running(result)]
             status = [node.status() for node in running]
             if not running:
                 raise RaftError("every node of this cluster is closed: there is no state to agree on")
@@ -356,14 +356,14 @@ def reserved_port() -> socket.socket:
     return port
 
 
-def _answered(end: int | BaseException) -> bool:
+def _is_running(result: int | BaseException) -> bool:
     """Whether a node is running, given the result of its `read_barrier`."""
-    if isinstance(end, BaseException) and not isinstance(end, (NodeClosedError, FatalError)):
-        raise end
-    return not isinstance(end, BaseException)
+    if isinstance(result, BaseException) and not isinstance(result, (NodeClosedError, FatalError)):
+        raise result
+    return not isinstance(result, BaseException)
 
 
-async def _leading(node: Node[R]) -> Node[R]:
+async def _wait_until_leads(node: Node[R]) -> Node[R]:
     with contextlib.suppress(NodeClosedError, FatalError):
         async for term in node.leading():
             async with term:
@@ -374,7 +374,7 @@ async def _leading(node: Node[R]) -> Node[R]:
     return await never
 
 
-async def _first(waits: list[Awaitable[Node[R]]]) -> Node[R]:
+async def _first_result(waits: list[Awaitable[Node[R]]]) -> Node[R]:
     tasks = [asyncio.ensure_future(wait) for wait in waits]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -32,10 +32,10 @@ from ..objects._objects import Objects
 from ..objects._values import ObjectCommand
 
 __all__ = [
+    "AgreementChecker",
     "Clock",
     "Clocks",
     "Disagreement",
-    "Judge",
     "Record",
     "Replica",
     "as_command",
@@ -44,23 +44,24 @@ __all__ = [
     "reorder_sets",
 ]
 
-PLAIN: Final = frozenset({bool, bytes, bytearray, complex, float, int, str, type(None)})
+PLAIN_TYPES: Final = frozenset({bool, bytes, bytearray, complex, float, int, str, type(None)})
 BRACKETS: Final[dict[type, tuple[str, str]]] = {dict: ("{", "}"), list: ("[", "]"), tuple: ("(", ")"), set: ("{", "}")}
-FIELDS: Final = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__", "__pydantic_fields__")
+FIELD_MARKERS: Final = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__", "__pydantic_fields__")
 """The attributes that mark classes with declared fields: dataclasses, and classes of msgspec, attrs and pydantic."""
 ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
-LONGEST: Final = 400
+RESULT_CHARACTERS_MAX: Final = 400
 
 
-def of_result(value: object, error: BaseException | None) -> str:
+def format_result(value: object, error: BaseException | None) -> str:
     """Return a text for what `apply` returned or raised, which is the same for equal results."""
-    text = of_value(value) if error is None else f"raised {of_value(error)}"
-    if len(text) > LONGEST:
-        return f"{text[:LONGEST]}... ({len(text)} characters, digest {digest(text.encode(errors='replace'))})"
+    text = format_value(value) if error is None else f"raised {format_value(error)}"
+    if len(text) > RESULT_CHARACTERS_MAX:
+        start = text[:RESULT_CHARACTERS_MAX]
+        return f"{start}... ({len(text)} characters, digest {digest(text.encode(errors='replace'))})"
     return text
 
 
-def of_value(value: object, outer: frozenset[int] = frozenset()) -> str:
+def format_value(value: object, ancestors: frozenset[int] = frozenset()) -> str:
     """Return a text for a value, which is the same for equal values.
 
     Numbers, strings and bytes are shown by their `repr`. Sets and mappings are sorted, because equal ones may differ in
@@ -68,31 +69,31 @@ def of_value(value: object, outer: frozenset[int] = frozenset()) -> str:
     type and content, and all others by their `repr` without memory addresses.
     """
     kind = type(value)
-    if kind in PLAIN:
+    if kind in PLAIN_TYPES:
         return repr(value)
-    if id(value) in outer:
+    if id(value) in ancestors:
         return "..."
-    inside = outer | {id(value)}
+    visited = ancestors | {id(value)}
     name = kind.__qualname__
     if isinstance(value, enum.Enum):
         return f"{name}.{value.name}"
-    before, after = BRACKETS.get(kind, (f"{name}(", ")"))
+    opening, closing = BRACKETS.get(kind, (f"{name}(", ")"))
     if isinstance(value, Mapping):
         mapping = cast("dict[Any, Any]", value)
-        items = sorted(f"{of_value(key, inside)}: {of_value(held, inside)}" for key, held in mapping.items())
-        return f"{before}{', '.join(items)}{after}"
+        items = sorted(f"{format_value(key, visited)}: {format_value(item, visited)}" for key, item in mapping.items())
+        return f"{opening}{', '.join(items)}{closing}"
     if isinstance(value, Set):
         members = cast("Iterable[Any]", value)
-        return f"{before}{', '.join(sorted(of_value(held, inside) for held in members))}{after}"
+        return f"{opening}{', '.join(sorted(format_value(item, visited) for item in members))}{closing}"
     if isinstance(value, list | tuple):
-        items = [of_value(held, inside) for held in cast("Iterable[Any]", value)]
-        return f"{before}{', '.join(items)}{after}"
+        items = [format_value(item, visited) for item in cast("Iterable[Any]", value)]
+        return f"{opening}{', '.join(items)}{closing}"
     if isinstance(value, BaseException):
-        return f"{name}({', '.join(of_value(held, inside) for held in value.args)})"
-    if any(hasattr(kind, mark) for mark in FIELDS) or getattr(kind, "__repr__", None) is object.__repr__:
+        return f"{name}({', '.join(format_value(item, visited) for item in value.args)})"
+    if any(hasattr(kind, mark) for mark in FIELD_MARKERS) or getattr(kind, "__repr__", None) is object.__repr__:
         slots = (slot for one in kind.__mro__ for slot in getattr(one, "__slots__", ()) if isinstance(slot, str))
-        held = {slot: getattr(value, slot) for slot in slots if hasattr(value, slot)} | getattr(value, "__dict__", {})
-        return f"{name}({', '.join(f'{key}={of_value(held[key], inside)}' for key in sorted(held))})"
+        fields = {slot: getattr(value, slot) for slot in slots if hasattr(value, slot)} | getattr(value, "__dict__", {})
+        return f"{name}({', '.join(f'{key}={format_value(fields[key], visited)}' for key in sorted(fields))})"
     return ADDRESS.sub("", repr(value))
 
 
@@ -100,13 +101,13 @@ def digest(data: bytes) -> str:
     return hashlib.blake2b(data, digest_size=8).hexdigest()
 
 
-COMMANDS_PER_TIME: Final = 16
+ENTRIES_PER_TIME_ENTRY: Final = 16
 """One in this many entries only advances replicated time, as a leader does when a deadline of an object has passed."""
 
 
 def as_command(command: bytes, rng: random.Random) -> bytes:
     """Return a command for the simulated log, with its kind in front. Sometimes return a `TIME` entry instead."""
-    if rng.randrange(COMMANDS_PER_TIME) == 0:
+    if rng.randrange(ENTRIES_PER_TIME_ENTRY) == 0:
         return bytes([TIME])
     return bytes([OBJECT if isinstance(command, ObjectCommand) else APPLICATION]) + command
 
@@ -132,9 +133,9 @@ OBJECTS_PER_ENTRY: Final = 10
 """The sets in a state with fewer objects than this are reordered before every entry, and those in larger ones less
 often."""
 
-SHOWN: Final = 200
+SHOWN_BYTES: Final = 200
 
-BYTES: Final = (bytes, bytearray, memoryview)
+BYTES_TYPES: Final = (bytes, bytearray, memoryview)
 
 
 @dataclasses.dataclass(slots=True)
@@ -148,7 +149,7 @@ class Record:
 
 
 class Disagreement(Exception):
-    """A check has failed. `Simulation` raises a `SimulationError` instead."""
+    """A check has failed. `Simulation` converts this into a `SimulationError`."""
 
     def __init__(self, check: str, entry: Entry | None, details: str, cause: BaseException | None = None) -> None:
         super().__init__(check, entry, details)
@@ -158,34 +159,34 @@ class Disagreement(Exception):
         self.cause = cause
 
 
-class Judge:
-    """Keeps the outcome of every entry, and raises `Disagreement` if a replica has another one."""
+class AgreementChecker:
+    """Keeps the outcome of every entry, and raises `Disagreement` if a replica has a different outcome."""
 
     def __init__(self) -> None:
         self.log: list[Record] = []
         self.stops = 0
         self.last_stop: Disagreement | None = None
         self._stopped_at: set[tuple[int, int]] = set()
-        self._next_state = 0
+        self._next_state_position = 0
 
-    def settled(self, replica: Replica[Any], entry: Entry, outcome: str) -> None:
+    def check_outcome(self, replica: Replica[Any], entry: Entry, outcome: str) -> None:
         """Check the outcome of an entry that `replica` has applied."""
         position = replica.position
         replica.position += 1
         if position < len(self.log):
             record = self.log[position]
-            compare(record, outcome, replica.where)
-            if record.state is not None and not replica.is_amid:
+            compare_outcome(record, outcome, replica.where)
+            if record.state is not None and not replica.is_mid_batch:
                 self._compare_state(record, record.state, position, replica)
             return
         record = Record(entry, outcome, replica.where)
         self.log.append(record)
-        if replica.has_snapshot and position >= self._next_state and not replica.is_amid:
+        if replica.has_snapshot and position >= self._next_state_position and not replica.is_mid_batch:
             record.state = replica.state(entry)
-            self._next_state = position + 1 + len(record.state) // BYTES_PER_ENTRY
+            self._next_state_position = position + 1 + len(record.state) // BYTES_PER_ENTRY
 
-    def stopped(self, replica: Replica[Any], entry: Entry, message: str, error: BaseException | None) -> None:
-        """Note that a node has stopped at an entry. Raise `Disagreement` if it has stopped there before."""
+    def record_stop(self, replica: Replica[Any], entry: Entry, message: str, error: BaseException | None) -> None:
+        """Record that a node has stopped at an entry. Raise `Disagreement` if it has stopped there before."""
         self.stops += 1
         check = "a node that was started again goes on"
         self.last_stop = Disagreement(check, entry, f"{message}\nNode {replica.node} kept stopping.", error)
@@ -206,18 +207,18 @@ class Judge:
             "replicas agree on the state",
             record.entry,
             f"After this entry snapshot() returned{since}\n"
-            f"  {shown(expected, state)}  on {record.where},\n"
-            f"  {shown(state, expected)}  on {replica.where}.\n{CAUSES}",
+            f"  {format_difference(expected, state)}  on {record.where},\n"
+            f"  {format_difference(state, expected)}  on {replica.where}.\n{LIKELY_CAUSES}",
         )
 
 
-CAUSES: Final = (
+LIKELY_CAUSES: Final = (
     "`apply` depends on more than the state and the entry (a local clock, randomness, the order of a set?), or\n"
     "`snapshot` writes equal states as different bytes (sort what has no order)."
 )
 
 
-def compare(record: Record, outcome: str, where: str) -> None:
+def compare_outcome(record: Record, outcome: str, where: str) -> None:
     """Raise `Disagreement` if an entry has another outcome than on the replica that applied it first."""
     if outcome != record.outcome:
         raise Disagreement(
@@ -228,11 +229,11 @@ def compare(record: Record, outcome: str, where: str) -> None:
         )
 
 
-def shown(state: bytes, other: bytes) -> str:
+def format_difference(state: bytes, other: bytes) -> str:
     """Return the part of a state in which it differs from another one."""
-    same = next((at for at, (one, two) in enumerate(zip(state, other, strict=False)) if one != two), None)
-    begin = max(0, (min(len(state), len(other)) if same is None else same) - SHOWN // 4)
-    part = state[begin : begin + SHOWN]
+    first_difference = next((at for at, (one, two) in enumerate(zip(state, other, strict=False)) if one != two), None)
+    begin = max(0, (min(len(state), len(other)) if first_difference is None else first_difference) - SHOWN_BYTES // 4)
+    part = state[begin : begin + SHOWN_BYTES]
     if part == state:
         return repr(state)
     return f"{part!r} from byte {begin} of {len(state)} (digest {digest(state)})"
@@ -243,7 +244,7 @@ class Replica(StateMachine[R]):
 
     def __init__(
         self,
-        judge: Judge,
+        judge: AgreementChecker,
         clocks: Clocks,
         machine: StateMachine[R],
         rng: random.Random,
@@ -294,49 +295,49 @@ class Replica(StateMachine[R]):
             self._next_reordering = self.position + 1 + reorder_sets(self.machine, self._rng) // OBJECTS_PER_ENTRY
 
     @property
-    def is_amid(self) -> bool:
+    def is_mid_batch(self) -> bool:
         """Whether `settle` is still to be called for some entries of a batch. The state already includes them."""
         return bool(self._pending)
 
     def settle(self, value: R, error: BaseException | None) -> None:
         """Called by `World` with the outcome of the next entry, as a node interprets it."""
-        self._judge.settled(self, self._pending.popleft(), of_result(value, error))
+        self._judge.check_outcome(self, self._pending.popleft(), format_result(value, error))
 
     def refuse(self, message: str, error: BaseException | None) -> None:
         """Called by `World` when the node stops instead of applying the next entry."""
-        self._judge.stopped(self, self._pending[0], message, error)
+        self._judge.record_stop(self, self._pending[0], message, error)
 
     def state(self, entry: Entry) -> bytes:
         self._clocks.current = self._clock
         try:
-            return collect(self.machine, entry)
+            return snapshot_bytes(self.machine, entry)
         finally:
             self._clocks.current = None
 
 
-def collect(machine: StateMachine[Any], entry: Entry) -> bytes:
+def snapshot_bytes(machine: StateMachine[Any], entry: Entry) -> bytes:
     """Take a snapshot, and return it as bytes."""
     try:
-        taken = machine.snapshot()
-        return b"".join(chunks_of(taken() if callable(taken) else taken))
+        snapshot = machine.snapshot()
+        return b"".join(chunks_of(snapshot() if callable(snapshot) else snapshot))
     except Exception as error:
         raise Disagreement("snapshot works", entry, f"After this entry snapshot() raised {error!r}.", error) from error
 
 
-def chunks_of(taken: object) -> Iterable[bytes]:
-    return (_as_bytes(taken),) if isinstance(taken, BYTES) else map(_as_bytes, _as_iterator(taken))
+def chunks_of(snapshot: object) -> Iterable[bytes]:
+    return (_as_bytes(snapshot),) if isinstance(snapshot, BYTES_TYPES) else map(_as_bytes, _as_iterator(snapshot))
 
 
-# Whether `restore` reproduces the state that `snapshot` has returned
+# The check that `restore` reproduces the state that `snapshot` has returned
 
-SNAPSHOTS: Final = 6
+SNAPSHOTS_PER_CLUSTER: Final = 6
 """How many snapshots are checked for each simulated cluster."""
 
-FOLLOWING: Final = 32
+ENTRIES_AFTER_RESTORE: Final = 32
 """How many later entries a restored state machine applies at least, unless the log ends first."""
 
 
-class Walker:
+class Replayer:
     """Applies the log to a state machine, and compares the outcomes."""
 
     def __init__(self, machine: StateMachine[Any], log: list[Record], where: str, position: int = 0) -> None:
@@ -351,9 +352,9 @@ class Walker:
         if self.position < len(self._log):
             record = self._log[self.position]
             self.position += 1
-            compare(record, self._outcome(record.entry), self._where)
+            compare_outcome(record, self._outcome(record.entry), self._where)
 
-    def go_to(self, position: int) -> None:
+    def advance_to(self, position: int) -> None:
         while self.position < min(position, len(self._log)):
             self.step()
 
@@ -364,87 +365,95 @@ class Walker:
         except LOCAL_ERRORS:
             raise
         except Exception as error:
-            return of_result(None, error)
-        return of_result(None, value) if isinstance(value, Exception) and self._is_batch else of_result(value, None)
+            return format_result(None, error)
+        return (
+            format_result(None, value)
+            if isinstance(value, Exception) and self._is_batch
+            else format_result(value, None)
+        )
 
 
 def check_snapshots(factory: Callable[[], StateMachine[Any]], log: list[Record], rng: random.Random) -> int:
     """Take snapshots after random entries of a log and restore them. Return how many. Raises `Disagreement`."""
     if not log:
         return 0
-    walker = Walker(factory(), log, "a replica that applied the log again")
-    if not has_snapshot(walker.machine):
+    replayer = Replayer(factory(), log, "a replica that applied the log again")
+    if not has_snapshot(replayer.machine):
         return 0
-    places = sorted({rng.randint(1, len(log)) for _ in range(SNAPSHOTS)})
-    taken = 0
-    for place in places:
-        if place < walker.position:  # the check of an earlier snapshot went further
+    positions = sorted({rng.randint(1, len(log)) for _ in range(SNAPSHOTS_PER_CLUSTER)})
+    checked = 0
+    for position in positions:
+        if position < replayer.position:  # the check of an earlier snapshot went further
             continue
         try:
-            walker.go_to(place)
-            _round_trip(walker, factory, log, rng)
+            replayer.advance_to(position)
+            _round_trip(replayer, factory, log, rng)
         except LOCAL_ERRORS:
             break
-        taken += 1
-    return taken
+        checked += 1
+    return checked
 
 
 def _round_trip(
-    walker: Walker, factory: Callable[[], StateMachine[Any]], log: list[Record], rng: random.Random
+    replayer: Replayer, factory: Callable[[], StateMachine[Any]], log: list[Record], rng: random.Random
 ) -> None:
-    place = walker.position
-    entry = log[place - 1].entry
-    expected = collect(walker.machine, entry)
-    chunks, is_whole = _take_slowly(walker, entry)
+    position = replayer.position
+    entry = log[position - 1].entry
+    expected = snapshot_bytes(replayer.machine, entry)
+    chunks, is_single_chunk = _take_interleaved_snapshot(replayer, entry)
     if (found := b"".join(chunks)) != expected:
         raise Disagreement(
             "a snapshot does not observe later entries",
             entry,
-            f"The snapshot was taken after this entry. Read at once it is\n  {shown(expected, found)};\n"
-            f"with entries applied before and between its chunks it is\n  {shown(found, expected)}.\n"
+            f"The snapshot was taken after this entry. Read at once it is\n  {format_difference(expected, found)};\n"
+            f"with entries applied before and between its chunks it is\n  {format_difference(found, expected)}.\n"
             "Copy what `snapshot` returns, or what it is made of, before it returns.",
         )
-    # A node that lags behind has an older state, which `restore` must replace. A faulty `restore` keeps what later
-    # entries have removed, which shows best after a short lag.
+    # A node that lags behind has an older state, which `restore` must replace. A faulty `restore` keeps data that later
+    # entries have removed. A short lag detects this best.
     restored = factory()
-    lag = rng.choice([place, 1 + rng.randrange(place), *(1 + rng.randrange(min(place, far)) for far in (8, 32))])
-    Walker(restored, log, "").go_to(place - lag)
+    lag = rng.choice(
+        [position, 1 + rng.randrange(position), *(1 + rng.randrange(min(position, max_lag)) for max_lag in (8, 32))]
+    )
+    Replayer(restored, log, "").advance_to(position - lag)
     try:
-        restored.restore(chunks[0] if is_whole else iter(chunks))
+        restored.restore(chunks[0] if is_single_chunk else iter(chunks))
     except LOCAL_ERRORS:
         raise
     except NotImplementedError as error:
-        raise _failed(entry, "There is a snapshot(), and no restore().", error) from error
+        raise _restore_failure(entry, "There is a snapshot(), and no restore().", error) from error
     except Exception as error:
-        raise _failed(entry, f"restore() raised {error!r}.", error) from error
+        raise _restore_failure(entry, f"restore() raised {error!r}.", error) from error
     has_equality = type(restored).__eq__ is not object.__eq__
-    if not has_equality and (again := collect(restored, entry)) != expected:
-        raise _failed(entry, _differently(expected, again, "in the replica", "in the restored one"))
-    follower = Walker(
-        restored, log, f"a state machine restored from a snapshot after the entry at index {entry.index}", place
+    if not has_equality and (restored_state := snapshot_bytes(restored, entry)) != expected:
+        raise _restore_failure(
+            entry, _state_mismatch_text(expected, restored_state, "in the replica", "in the restored one")
+        )
+    restored_replayer = Replayer(
+        restored, log, f"a state machine restored from a snapshot after the entry at index {entry.index}", position
     )
-    end = max(walker.position, place + FOLLOWING)
-    follower.go_to(end)
-    walker.go_to(end)
-    if has_equality and restored != walker.machine:
-        raise _failed(entry, "By its own == the restored state machine differs from the replica.")
+    end = max(replayer.position, position + ENTRIES_AFTER_RESTORE)
+    restored_replayer.advance_to(end)
+    replayer.advance_to(end)
+    if has_equality and restored != replayer.machine:
+        raise _restore_failure(entry, "By its own == the restored state machine differs from the replica.")
 
 
-def _take_slowly(walker: Walker, entry: Entry) -> tuple[list[bytes], bool]:
+def _take_interleaved_snapshot(replayer: Replayer, entry: Entry) -> tuple[list[bytes], bool]:
     """Take a snapshot, and apply entries before and between its chunks. Return the chunks, and whether the snapshot
     was a single bytes value.
     """
     try:
-        taken = walker.machine.snapshot()
-        walker.step()
-        if callable(taken):
-            taken = taken()
-        if isinstance(taken, BYTES):
-            return [bytes(cast("bytes", taken))], True
+        snapshot = replayer.machine.snapshot()
+        replayer.step()
+        if callable(snapshot):
+            snapshot = snapshot()
+        if isinstance(snapshot, BYTES_TYPES):
+            return [bytes(cast("bytes", snapshot))], True
         chunks: list[bytes] = []
-        for chunk in chunks_of(taken):
+        for chunk in chunks_of(snapshot):
             chunks.append(chunk)
-            walker.step()
+            replayer.step()
         return chunks, False
     except (Disagreement, *LOCAL_ERRORS):
         raise
@@ -453,26 +462,27 @@ def _take_slowly(walker: Walker, entry: Entry) -> tuple[list[bytes], bool]:
         raise Disagreement("a snapshot does not observe later entries", entry, text, error) from error
 
 
-def _differently(one: bytes, other: bytes, where: str, there: str) -> str:
+def _state_mismatch_text(one: bytes, other: bytes, where: str, other_where: str) -> str:
     return (
-        f"snapshot() returned\n  {shown(one, other)}  {where},\n  {shown(other, one)}  {there}.\n"
-        "`restore` does not replace the whole state, or " + CAUSES.partition("or\n")[2]
+        f"snapshot() returned\n  {format_difference(one, other)}  {where},\n"
+        f"  {format_difference(other, one)}  {other_where}.\n"
+        "`restore` does not replace the whole state, or " + LIKELY_CAUSES.partition("or\n")[2]
     )
 
 
-def _failed(entry: Entry, details: str, cause: BaseException | None = None) -> Disagreement:
+def _restore_failure(entry: Entry, details: str, cause: BaseException | None = None) -> Disagreement:
     return Disagreement(
         "restore brings back what snapshot took", entry, f"The snapshot was taken after this entry. {details}", cause
     )
 
 
 TICK_NS: Final = 1_000_003
-READINGS: Final = ("time", "monotonic", "perf_counter", "clock_gettime")
-REAL: Final = {
+CLOCK_FUNCTIONS: Final = ("time", "monotonic", "perf_counter", "clock_gettime")
+REAL_FUNCTIONS: Final = {
     name: getattr(time, name)
     for name in (
-        *READINGS,
-        *(f"{name}_ns" for name in READINGS),
+        *CLOCK_FUNCTIONS,
+        *(f"{name}_ns" for name in CLOCK_FUNCTIONS),
         *("localtime", "gmtime", "ctime", "asctime", "strftime"),
     )
 }
@@ -491,7 +501,7 @@ class Clock:
         """Advance to this simulated time, in nanoseconds."""
         self._ns = max(self._ns, self._base_ns + self._speed * now)
 
-    def look(self) -> int:
+    def read_ns(self) -> int:
         self._ns += TICK_NS
         return self._ns
 
@@ -514,11 +524,11 @@ class Clocks:
         """Let the code of `machines` read the clock in `current`, or this machine's if that is None."""
         substitutes = self._substitutes()
         try:
-            for name, real in REAL.items():
+            for name, real in REAL_FUNCTIONS.items():
                 self._replace(time.__dict__, name, substitutes[id(real)])
-            for name, substitute in self._of_datetime().items():
-                self._replace(_attributes(datetime.datetime), name, classmethod(substitute))
-            _changed(datetime.datetime)
+            for name, substitute in self._datetime_substitutes().items():
+                self._replace(_writable_attributes(datetime.datetime), name, classmethod(substitute))
+            _invalidate_type_cache(datetime.datetime)
             for names in _globals(type(machine) for machine in machines):
                 for name, value in list(names.items()):
                     if id(value) in substitutes and names is not time.__dict__:
@@ -529,7 +539,7 @@ class Clocks:
             while self._replaced:
                 names, name, real = self._replaced.pop()
                 names[name] = real
-            _changed(datetime.datetime)
+            _invalidate_type_cache(datetime.datetime)
 
     @contextlib.contextmanager
     def at(self, clock: Clock) -> Generator[None, None, None]:
@@ -543,61 +553,61 @@ class Clocks:
         self._replaced.append((names, name, names[name]))
         names[name] = substitute
 
-    def _look(self) -> int | None:
+    def _read_ns(self) -> int | None:
         clock = self.current
-        return None if clock is None or threading.get_ident() != self._thread else clock.look()
+        return None if clock is None or threading.get_ident() != self._thread else clock.read_ns()
 
-    def _seconds(self) -> float | None:
-        ns = self._look()
+    def _read_seconds(self) -> float | None:
+        ns = self._read_ns()
         return None if ns is None else ns / 1e9
 
     def _substitutes(self) -> dict[int, Any]:
         """Return the substitutes for the functions of `time`, by the `id` of each real function."""
         found: dict[int, Any] = {}
-        for name, real in REAL.items():
+        for name, real in REAL_FUNCTIONS.items():
             if name in ("localtime", "gmtime", "ctime"):
-                found[id(real)] = self._of_seconds(real)
+                found[id(real)] = self._seconds_substitute(real)
             elif name in ("asctime", "strftime"):
-                found[id(real)] = self._of_time(real, takes=name == "strftime")
+                found[id(real)] = self._struct_time_substitute(real, takes_format=name == "strftime")
             else:
-                found[id(real)] = self._reading(real, nanoseconds=name.endswith("_ns"))
+                found[id(real)] = self._clock_substitute(real, nanoseconds=name.endswith("_ns"))
         return found
 
-    def _of_datetime(self) -> dict[str, Callable[..., Any]]:
+    def _datetime_substitutes(self) -> dict[str, Callable[..., Any]]:
         """Return substitutes for the methods of `datetime`. `today` needs none, because it calls `time.time`."""
-        real_now, real_utcnow = (_attributes(datetime.datetime)[name] for name in ("now", "utcnow"))
+        real_now, real_utcnow = (_writable_attributes(datetime.datetime)[name] for name in ("now", "utcnow"))
 
         def now(kind: type[datetime.datetime], tz: datetime.tzinfo | None = None) -> datetime.datetime:
-            seconds = self._seconds()
+            seconds = self._read_seconds()
             return real_now.__get__(None, kind)(tz) if seconds is None else kind.fromtimestamp(seconds, tz)
 
         def utcnow(kind: type[datetime.datetime]) -> datetime.datetime:
-            seconds = self._seconds()
+            seconds = self._read_seconds()
             if seconds is None:
                 return cast("datetime.datetime", real_utcnow.__get__(None, kind)())
             return kind.fromtimestamp(seconds, datetime.UTC).replace(tzinfo=None)
 
         return {"now": now, "utcnow": utcnow}
 
-    def _reading(self, real: Callable[..., Any], *, nanoseconds: bool) -> Callable[..., Any]:
+    def _clock_substitute(self, real: Callable[..., Any], *, nanoseconds: bool) -> Callable[..., Any]:
         def read(*arguments: Any) -> Any:
-            ns = self._look()
+            ns = self._read_ns()
             if ns is None:
                 return real(*arguments)
             return ns if nanoseconds else ns / 1e9
 
         return read
 
-    def _of_seconds(self, real: Callable[..., Any]) -> Callable[..., Any]:
+    def _seconds_substitute(self, real: Callable[..., Any]) -> Callable[..., Any]:
         def convert(seconds: float | None = None) -> Any:
-            return real(self._seconds() if seconds is None else seconds)
+            return real(self._read_seconds() if seconds is None else seconds)
 
         return convert
 
-    def _of_time(self, real: Callable[..., Any], *, takes: bool) -> Callable[..., Any]:
+    def _struct_time_substitute(self, real: Callable[..., Any], *, takes_format: bool) -> Callable[..., Any]:
         def convert(*arguments: Any) -> Any:
-            seconds = self._seconds() if len(arguments) == takes else None
-            return real(*arguments) if seconds is None else real(*arguments, REAL["localtime"](seconds))
+            seconds = self._read_seconds() if len(arguments) == takes_format else None
+            return real(*arguments) if seconds is None else real(*arguments, REAL_FUNCTIONS["localtime"](seconds))
 
         return convert
 
@@ -613,25 +623,26 @@ def _globals(kinds: Iterable[type]) -> Iterable[dict[str, Any]]:
     return found.values()
 
 
-def _attributes(kind: type) -> dict[str, Any]:
-    """Return the attributes of a class that is written in C, and refuses `setattr`. Call `_changed` after a change.
+def _writable_attributes(kind: type) -> dict[str, Any]:
+    """Return the writable attribute dict of a class that is written in C, and therefore refuses `setattr`.
 
-    Replacing the class by a subclass would not work: decoders compare classes by identity.
+    Call `_invalidate_type_cache` after a change. Replacing the class by a subclass would not work: decoders compare
+    classes by identity.
     """
     [found] = gc.get_referents(vars(kind))  # `vars` returns a read-only view
     return cast("dict[str, Any]", found)
 
 
-def _changed(kind: type) -> None:
+def _invalidate_type_cache(kind: type) -> None:
     """Make the interpreter look up the attributes of `kind` again."""
     ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))
 
 
-OBJECTS: Final = 10_000
+SEARCHED_OBJECTS_MAX: Final = 10_000
 """How many objects of one state are searched for sets, at most."""
 
-FILLERS: Final = (0, 0, 5, 20, 100, 400)
-OPAQUE: Final[tuple[type, ...]] = (
+FILLER_COUNTS: Final = (0, 0, 5, 20, 100, 400)
+OPAQUE_TYPES: Final[tuple[type, ...]] = (
     type,
     types.ModuleType,
     types.FunctionType,
@@ -639,47 +650,47 @@ OPAQUE: Final[tuple[type, ...]] = (
     types.BuiltinFunctionType,
     random.Random,
 )
-LEAVES: Final = frozenset({bool, bytes, complex, float, int, str, type(None), frozenset})
+LEAF_TYPES: Final = frozenset({bool, bytes, complex, float, int, str, type(None), frozenset})
 
 
 def reorder_sets(state: object, rng: random.Random) -> int:
     """Reorder every set in the state. Return how many objects were searched."""
-    looked_at = [0]
-    for one in list(_sets(state, looked_at)):
-        elements = list(one)
+    visited_count = [0]
+    for found_set in list(_find_sets(state, visited_count)):
+        elements = list(found_set)
         rng.shuffle(elements)
         # The dict stores the hashes, so refilling the emptied set calls no `__hash__` of the application, which could
         # raise.
         shuffled = dict.fromkeys(elements)
-        fillers = [object() for _ in range(rng.choice(FILLERS))]
-        one.clear()
-        one.update(fillers)
-        one.update(shuffled)
+        fillers = [object() for _ in range(rng.choice(FILLER_COUNTS))]
+        found_set.clear()
+        found_set.update(fillers)
+        found_set.update(shuffled)
         for filler in fillers:  # one by one, which does not shrink the table
-            one.discard(filler)
-    return looked_at[0]
+            found_set.discard(filler)
+    return visited_count[0]
 
 
-def _sets(state: object, looked_at: list[int]) -> Iterator[set[Any]]:
+def _find_sets(state: object, visited_count: list[int]) -> Iterator[set[Any]]:
     waiting: deque[object] = deque([state])
     seen: set[int] = set()
-    while waiting and looked_at[0] < OBJECTS:
-        one = waiting.popleft()
-        kind = type(one)
-        looked_at[0] += 1
-        if kind in LEAVES or id(one) in seen or isinstance(one, OPAQUE):
+    while waiting and visited_count[0] < SEARCHED_OBJECTS_MAX:
+        value = waiting.popleft()
+        kind = type(value)
+        visited_count[0] += 1
+        if kind in LEAF_TYPES or id(value) in seen or isinstance(value, OPAQUE_TYPES):
             continue
-        seen.add(id(one))
+        seen.add(id(value))
         if kind is set:
-            yield one  # type: ignore[misc]
-        elif isinstance(one, dict):
-            waiting.extend(cast("Mapping[Any, Any]", one).values())
-        elif isinstance(one, list | tuple | deque):
-            waiting.extend(cast("list[Any]", one))
+            yield value  # type: ignore[misc]
+        elif isinstance(value, dict):
+            waiting.extend(cast("Mapping[Any, Any]", value).values())
+        elif isinstance(value, list | tuple | deque):
+            waiting.extend(cast("list[Any]", value))
         elif kind.__module__.partition(".")[0] not in sys.stdlib_module_names:
-            waiting.extend(getattr(one, "__dict__", {}).values())
+            waiting.extend(getattr(value, "__dict__", {}).values())
             for base in kind.__mro__:
                 slots = base.__dict__.get("__slots__", ())
                 for slot in (slots,) if isinstance(slots, str) else slots:
-                    if not slot.startswith("__") and hasattr(one, slot):
-                        waiting.append(getattr(one, slot))
+                    if not slot.startswith("__") and hasattr(value, slot):
+                        waiting.append(getattr(value, slot))

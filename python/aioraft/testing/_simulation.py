@@ -13,30 +13,40 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 from .._core import Entry, World
-from .._errors import RaftError, shown
-from .._state_machine import StateMachine, check, check_factory, has_snapshot, shared
+from .._errors import RaftError, safe_repr
+from .._state_machine import StateMachine, already_claimed_error, check_factory, check_state_machine, has_snapshot
 from ..objects._objects import Objects
-from ._replicas import Clock, Clocks, Disagreement, Judge, Record, Replica, as_command, check_snapshots, digest
+from ._replicas import (
+    AgreementChecker,
+    Clock,
+    Clocks,
+    Disagreement,
+    Record,
+    Replica,
+    as_command,
+    check_snapshots,
+    digest,
+)
 
 __all__ = ["Simulation", "SimulationError", "SimulationReport"]
 
 R = TypeVar("R")
 
-LIFE: Final = 60.0
+CLUSTER_DURATION_S: Final = 60.0
 """How many virtual seconds each simulated cluster runs, up to the final comparison of its replicas."""
 
-NOW: Final = 1_735_689_000.0
+START_TIME_S: Final = 1_735_689_000.0
 """Ten minutes before the end of a year, in UTC, so that the clocks of the nodes differ even in the year."""
 
-APART: Final = 1.5 * 86_400.0
-"""Seconds between the initial clocks of two nodes with consecutive ids, up to a third more or less."""
+CLOCK_OFFSET_S: Final = 1.5 * 86_400.0
+"""Seconds between the initial clocks of two nodes with consecutive ids, varied at random by up to a third."""
 
-SPEEDS: Final = (1, 60, 3600)
+CLOCK_SPEEDS: Final = (1, 60, 3600)
 """The speeds of the nodes' clocks. They differ so much that the nodes disagree on whether a second or a day is over."""
 
 TRANSCRIPT_LINES: Final = 40
 
-_one_at_a_time = threading.RLock()
+_simulation_lock = threading.RLock()
 
 
 class SimulationError(AssertionError):
@@ -59,10 +69,10 @@ class SimulationError(AssertionError):
         self.seed = seed
         self.check = check
         self.entry = entry
-        self._tell = tell
+        self._make_transcript = tell
         self._details = details
-        self._again = again
-        at = "" if entry is None else f"\nFirst diverging entry: {_shown(entry)}"
+        self._repeat_command = again
+        at = "" if entry is None else f"\nFirst diverging entry: {_format_entry(entry)}"
         super().__init__(f"with seed {seed} this does not hold: {check}{at}\n{details}\nTo run it again: {again}")
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -73,7 +83,7 @@ class SimulationError(AssertionError):
             seed=self.seed,
             entry=self.entry,
             details=self._details,
-            again=self._again,
+            again=self._repeat_command,
         )
         return make, (), {"transcript": self.transcript}
 
@@ -83,7 +93,7 @@ class SimulationError(AssertionError):
 
         Empty if that run does not fail in the same way, or if the failure was found after the cluster had ended.
         """
-        return tuple(self._tell())
+        return tuple(self._make_transcript())
 
 
 @dataclasses.dataclass(frozen=True)
@@ -181,16 +191,16 @@ class Simulation(Generic[R]):
         self._seed = seed
         self._n = n
         self._factory = factory
-        self._command: Command = command if callable(command) else _drawn_from(command)
+        self._command: Command = command if callable(command) else _random_choice_of(command)
         self._logs: list[ClusterLog] | None = None  # kept only if the pytest plugin sets a list
-        self._how_again = f"Simulation(SEED, {n}, ...).run()"
+        self._repeat_template = f"Simulation(SEED, {n}, ...).run()"
 
     @property
     def seed(self) -> int:
         """The seed, which decides what happens."""
         return self._seed
 
-    def run(self, *, seconds: float = LIFE) -> SimulationReport:
+    def run(self, *, seconds: float = CLUSTER_DURATION_S) -> SimulationReport:
         """Simulate this many virtual seconds, and return the figures. Raises `SimulationError` if a check fails.
 
         The time is rounded up to whole minutes, and each minute simulates a new cluster. A cluster runs with faults
@@ -203,13 +213,13 @@ class Simulation(Generic[R]):
         total = dict.fromkeys(("applied", "starts", "leaders", "entries", "stops"), 0)
         faults: dict[str, int] = {}
         snapshots: int | None = None
-        everything = hashlib.blake2b(digest_size=8)
-        with _one_at_a_time:
+        log_digest = hashlib.blake2b(digest_size=8)
+        with _simulation_lock:
             for seed in seeds:
                 program = _Program(seed, self._factory, self._command)
                 figures = self._run_cluster(program)
                 log = program.cluster_log()
-                everything.update("\n".join(log.lines).encode(errors="replace"))
+                log_digest.update("\n".join(log.lines).encode(errors="replace"))
                 if self._logs is not None:
                     self._logs.append(log)
                 for name, count in {**figures, "entries": len(log.entries), "stops": program.judge.stops}.items():
@@ -221,12 +231,12 @@ class Simulation(Generic[R]):
                     snapshots = (snapshots or 0) + program.snapshots
         return SimulationReport(
             seed=self._seed,
-            seconds=LIFE * len(seeds),
+            seconds=CLUSTER_DURATION_S * len(seeds),
             took=time.monotonic() - began,
             lives=len(seeds),
             faults=faults,
             snapshots=snapshots,
-            digest=everything.hexdigest(),
+            digest=log_digest.hexdigest(),
             **total,
         )
 
@@ -235,18 +245,18 @@ class Simulation(Generic[R]):
             raise ValueError(f"seconds = {seconds}: it must be a positive number below 1e9")
         yield self._seed
         rng = random.Random(self._seed)
-        for _ in range(-int(-seconds // LIFE) - 1):
+        for _ in range(-int(-seconds // CLUSTER_DURATION_S) - 1):
             yield rng.getrandbits(48)
 
     def _run_cluster(self, program: _Program[R]) -> dict[str, Any]:
         __tracebackhide__ = True
         figures: dict[str, Any] | None = None
         try:
-            with program.surroundings():
+            with program.simulated_environment():
                 figures = World(program.seed, self._n).run(program)
                 program.check_snapshots()
-        except Disagreement as found:
-            raise self._error(found, program.seed, is_over=figures is not None) from found.cause
+        except Disagreement as disagreement:
+            raise self._error(disagreement, program.seed, is_over=figures is not None) from disagreement.cause
         except RaftError:
             # `World` raises this if a node is down at the end. If the state machine kept stopping it, report that.
             if program.judge.last_stop is None:
@@ -254,20 +264,27 @@ class Simulation(Generic[R]):
             raise self._error(program.judge.last_stop, program.seed) from program.judge.last_stop.cause
         return figures
 
-    def _error(self, found: Disagreement, seed: int, *, is_over: bool = False) -> SimulationError:
-        again = self._how_again.replace("SEED", str(seed))
+    def _error(self, disagreement: Disagreement, seed: int, *, is_over: bool = False) -> SimulationError:
+        again = self._repeat_template.replace("SEED", str(seed))
         # Snapshots are checked after the cluster has ended, so its transcript does not explain the failure.
-        tell = list if is_over else functools.partial(self._transcript, found, seed)
-        return SimulationError(found.check, seed=seed, entry=found.entry, details=found.details, again=again, tell=tell)
+        tell = list if is_over else functools.partial(self._transcript, disagreement, seed)
+        return SimulationError(
+            disagreement.check,
+            seed=seed,
+            entry=disagreement.entry,
+            details=disagreement.details,
+            again=again,
+            tell=tell,
+        )
 
-    def _transcript(self, found: Disagreement, seed: int) -> list[str]:
+    def _transcript(self, disagreement: Disagreement, seed: int) -> list[str]:
         program = _Program(seed, self._factory, self._command)
         world = World(seed, self._n)
         try:
-            with _one_at_a_time, program.surroundings():
+            with _simulation_lock, program.simulated_environment():
                 world.run(program, True)
-        except Disagreement as again:
-            if (again.check, again.entry) == (found.check, found.entry):
+        except Disagreement as repeated:
+            if (repeated.check, repeated.entry) == (disagreement.check, disagreement.entry):
                 return world.transcript[-TRANSCRIPT_LINES:]
         except Exception:  # noqa: S110  # only the first failure is reported
             pass
@@ -279,7 +296,7 @@ class _Program(Generic[R]):
 
     def __init__(self, seed: int, factory: Callable[[], StateMachine[R]], command: Command) -> None:
         self.seed = seed
-        self.judge = Judge()
+        self.judge = AgreementChecker()
         self.snapshots = 0
         self.has_snapshot = False
         self._has_objects = False
@@ -289,13 +306,13 @@ class _Program(Generic[R]):
         self._starts: dict[int, int] = {}
         self._machines: dict[int, StateMachine[R]] = {}
         self._rng = random.Random(seed)
-        self._commands = random.Random(self._rng.getrandbits(64))
-        self._client = Clock(NOW)
+        self._command_rng = random.Random(self._rng.getrandbits(64))
+        self._client_clock = Clock(START_TIME_S)
 
     @contextlib.contextmanager
-    def surroundings(self) -> Generator[None, None, None]:
+    def simulated_environment(self) -> Generator[None, None, None]:
         """Replace the clocks, and seed `random`, so that a failure can be repeated."""
-        with self._clocks.at(self._client):
+        with self._clocks.at(self._client_clock):
             machine = self._factory()
         self._has_objects = isinstance(machine, Objects)
         state = random.getstate()
@@ -308,50 +325,53 @@ class _Program(Generic[R]):
 
     def command(self, now: int) -> bytes:
         """Return the next command. Called by `World`."""
-        self._client.set(now)
-        with self._clocks.at(self._client):
-            command = self._command(self._commands)
+        self._client_clock.set(now)
+        with self._clocks.at(self._client_clock):
+            command = self._command(self._command_rng)
         if not isinstance(command, bytes):
             raise TypeError(f"command returned {type(command).__name__}: a command is bytes")
-        return as_command(command, self._commands) if self._has_objects else command
+        return as_command(command, self._command_rng) if self._has_objects else command
 
     def start(self, now: int, node: int) -> Replica[R]:
         """Start a replica on `node`. Called by `World`."""
         self._starts[node] = self._starts.get(node, 0) + 1
-        clock = self._clock(node)
+        clock = self._make_clock(node)
         clock.set(now)
         with self._clocks.at(clock):
             machine = self._factory()
-        check(machine)
+        check_state_machine(machine)
         if any(machine is other for other in self._machines.values()):
-            raise shared(machine)
+            raise already_claimed_error(machine)
         # `_state_machine.claim` is not used: Python ignores a Ctrl-C in the callback of its weak reference.
         self._machines[node] = machine
         self.has_snapshot = has_snapshot(machine)
         rng = random.Random(self._rng.getrandbits(64))
         return Replica(self.judge, self._clocks, machine, rng, clock, node=node, start=self._starts[node])
 
-    def _clock(self, node: int) -> Clock:
-        return Clock(NOW + APART * (node - 2 + self._rng.uniform(0, 1 / 3)), SPEEDS[node % len(SPEEDS)])
+    def _make_clock(self, node: int) -> Clock:
+        return Clock(
+            START_TIME_S + CLOCK_OFFSET_S * (node - 2 + self._rng.uniform(0, 1 / 3)),
+            CLOCK_SPEEDS[node % len(CLOCK_SPEEDS)],
+        )
 
     def cluster_log(self) -> ClusterLog:
         log = self.judge.log
-        return ClusterLog(self.seed, [record.entry for record in log], list(map(_line, log)))
+        return ClusterLog(self.seed, [record.entry for record in log], list(map(_format_record, log)))
 
     def check_snapshots(self) -> None:
-        with self._clocks.at(self._clock(0)):
+        with self._clocks.at(self._make_clock(0)):
             self.snapshots = check_snapshots(self._factory, self.judge.log, self._rng)
 
 
-def _shown(entry: Entry) -> str:
+def _format_entry(entry: Entry) -> str:
     """Return an entry with its data, which is needed to debug a state machine."""
-    return f"Entry(index={entry.index}, term={entry.term}, data={shown(entry.data)}, timestamp={entry.timestamp!r})"
+    return f"Entry(index={entry.index}, term={entry.term}, data={safe_repr(entry.data)}, timestamp={entry.timestamp!r})"
 
 
-def _line(record: Record) -> str:
+def _format_record(record: Record) -> str:
     state = "" if record.state is None else digest(record.state)
     return f"{record.entry.index} {record.entry.term} {digest(record.entry.data)} {state} {record.outcome}"
 
 
-def _drawn_from(commands: Sequence[bytes]) -> Command:
+def _random_choice_of(commands: Sequence[bytes]) -> Command:
     return lambda rng: rng.choice(commands)

@@ -52,7 +52,7 @@ __all__ = ["RaftCluster", "RaftSimulation", "raft_cluster", "raft_seed", "raft_s
 
 R = TypeVar("R")
 
-LOG_RECORDS: Final = 2000
+LOG_RECORDS_MAX: Final = 2000
 
 
 class RaftCluster(Protocol):
@@ -81,8 +81,8 @@ class RaftSimulation(Protocol):
         ...
 
 
-class Used:
-    """What a test has made with the fixtures, for its report."""
+class FixtureUsage:
+    """The simulations, clusters and logs that a test has created through the fixtures, kept for its report."""
 
     def __init__(self) -> None:
         self.seed: int | None = None
@@ -97,14 +97,14 @@ class NodeLogs(logging.Handler):
     def __init__(self) -> None:
         super().__init__(logging.INFO)
         self.setFormatter(logging.Formatter("%(asctime)s %(levelname)-7s %(name)s: %(message)s"))
-        self._records: deque[logging.LogRecord] = deque(maxlen=LOG_RECORDS)
+        self._records: deque[logging.LogRecord] = deque(maxlen=LOG_RECORDS_MAX)
 
     def emit(self, record: logging.LogRecord) -> None:
         """Keep the record."""
         self._records.append(record)
 
     @contextlib.contextmanager
-    def listening(self) -> Generator[None, None, None]:
+    def capturing(self) -> Generator[None, None, None]:
         """Keep what is logged inside the `with`."""
         logger = logging.getLogger("aioraft")
         level = logger.level
@@ -124,8 +124,8 @@ class NodeLogs(logging.Handler):
 
 # pytest loads this module in every project that has aioraft installed. So it uses nothing that an old pytest or pluggy
 # lacks, such as stashes and new-style wrappers, and imports the rest of aioraft only for the tests that use it.
-USED: Final[WeakKeyDictionary[pytest.Item, Used]] = WeakKeyDictionary()
-COMPARED: Final[WeakKeyDictionary[pytest.Config, set[str]]] = WeakKeyDictionary()
+USAGE_BY_TEST: Final[WeakKeyDictionary[pytest.Item, FixtureUsage]] = WeakKeyDictionary()
+COMPARED_TESTS: Final[WeakKeyDictionary[pytest.Config, set[str]]] = WeakKeyDictionary()
 """The tests that have run a second time."""
 
 
@@ -168,23 +168,23 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Called by pytest before a test, and again if a plugin repeats the test."""
-    USED.pop(item, None)
+    USAGE_BY_TEST.pop(item, None)
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
     """Called by pytest: a simulation that has passed runs again in another process, for its first seed only."""
     __tracebackhide__ = True
-    used = USED.get(item)
-    if used is None or used.seed is None or not isinstance(item, pytest.Function):
+    usage = USAGE_BY_TEST.get(item)
+    if usage is None or usage.seed is None or not isinstance(item, pytest.Function):
         return
     if is_second_process():
-        write_logs(used.simulations)
+        write_logs(usage.simulations)
     elif not item.config.getoption("raft_once"):
-        compared = COMPARED.setdefault(item.config, set())
-        test = item.nodeid.replace(f"seed-{used.seed}", "")
+        compared = COMPARED_TESTS.setdefault(item.config, set())
+        test = item.nodeid.replace(f"seed-{usage.seed}", "")
         if test not in compared:
-            compare_with_second_process(item, used.seed, used.simulations)
+            compare_with_second_process(item, usage.seed, usage.simulations)
             compared.add(test)
 
 
@@ -193,24 +193,24 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     """Called by pytest: add to the report of a failure how to repeat it, and what the nodes have logged."""
     outcome = yield
     if outcome.excinfo is None:
-        _explain(item, call, outcome.get_result())
+        _add_report_sections(item, call, outcome.get_result())
 
 
-def _explain(item: pytest.Item, call: pytest.CallInfo[None], report: pytest.TestReport) -> None:
-    used = USED.get(item)
-    if used is None or not report.failed:
+def _add_report_sections(item: pytest.Item, call: pytest.CallInfo[None], report: pytest.TestReport) -> None:
+    usage = USAGE_BY_TEST.get(item)
+    if usage is None or not report.failed:
         return
     from ._simulation import SimulationError
 
     error = None if call.excinfo is None else call.excinfo.value
     if isinstance(error, SimulationError) and error.transcript:
         report.sections.append(("aioraft simulation, virtual seconds", "\n".join(error.transcript)))
-    if used.seed is not None:
-        seed = error.seed if isinstance(error, SimulationError) else used.seed
-        report.sections.append(("aioraft seed", how_again(item, seed)))
-    for cluster in used.clusters:
+    if usage.seed is not None:
+        seed = error.seed if isinstance(error, SimulationError) else usage.seed
+        report.sections.append(("aioraft seed", repeat_command(item, seed)))
+    for cluster in usage.clusters:
         report.sections.append(("aioraft seed", f"raft_cluster(..., seed={cluster.seed})"))
-    if used.logs is not None and not _shows_logs(item) and (text := used.logs.text()):
+    if usage.logs is not None and not _shows_logs(item) and (text := usage.logs.text()):
         report.sections.append(("aioraft node logs", text))
 
 
@@ -220,9 +220,9 @@ def _shows_logs(item: pytest.Item) -> bool:
     return plugin is not None and getattr(plugin, "log_level", None) is None
 
 
-def _used(request: pytest.FixtureRequest) -> Used:
+def _usage_of(request: pytest.FixtureRequest) -> FixtureUsage:
     node: pytest.Item = request.node
-    return USED.setdefault(node, Used())
+    return USAGE_BY_TEST.setdefault(node, FixtureUsage())
 
 
 @pytest.fixture
@@ -233,8 +233,8 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[RaftCluster]:
     """
     from ._cluster import Cluster
 
-    used = _used(request)
-    used.logs = NodeLogs()
+    usage = _usage_of(request)
+    usage.logs = NodeLogs()
 
     def make(
         n: int,
@@ -245,12 +245,12 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[RaftCluster]:
         seed: int | None = None,
     ) -> Cluster[R]:
         cluster = Cluster(n, factory, config=config, data_dir=data_dir, seed=seed)
-        used.clusters.append(cluster)
+        usage.clusters.append(cluster)
         return cluster
 
-    with used.logs.listening():
+    with usage.logs.capturing():
         yield make
-        for cluster in used.clusters:
+        for cluster in usage.clusters:
             cluster._close_from_outside()
 
 
@@ -270,14 +270,14 @@ def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> RaftSimul
     """
     from ._simulation import Simulation
 
-    used = _used(request)
-    used.seed = raft_seed
+    usage = _usage_of(request)
+    usage.seed = raft_seed
 
     def make(n: int, factory: Callable[[], StateMachine[R]], *, command: Command | Sequence[bytes]) -> Simulation[R]:
         simulation = Simulation(raft_seed, n, factory, command=command)
-        simulation._how_again = how_again(request.node, "SEED")
+        simulation._repeat_template = repeat_command(request.node, "SEED")
         simulation._logs = []
-        used.simulations.append(simulation)
+        usage.simulations.append(simulation)
         return simulation
 
     return make
@@ -288,20 +288,20 @@ def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> RaftSimul
 # In one process all replicas have the same hashes. So results that depend on hashes are equal there, but would differ
 # in a real cluster. The whole test runs again, because its state machine may be defined inside it.
 
-VARIABLE: Final = "AIORAFT_SIMULATION_LIVES"
+LOGS_FILE_VARIABLE: Final = "AIORAFT_SIMULATION_LIVES"
 TIME_ZONE: Final = "SIM-11:30"
-OUTPUT_SHOWN: Final = 3000
+OUTPUT_CHARACTERS_MAX: Final = 3000
 
 
 def is_second_process() -> bool:
     """Whether this process is the one that runs a test again."""
-    return VARIABLE in os.environ
+    return LOGS_FILE_VARIABLE in os.environ
 
 
 def write_logs(simulations: list[Simulation[Any]]) -> None:
     """Write the outcomes of the test's simulations for the first process."""
     logs = [[log.seed, log.lines] for log in _logs(simulations)]
-    pathlib.Path(os.environ[VARIABLE]).write_text(json.dumps(logs))
+    pathlib.Path(os.environ[LOGS_FILE_VARIABLE]).write_text(json.dumps(logs))
 
 
 def compare_with_second_process(item: pytest.Item, seed: int, simulations: list[Simulation[Any]]) -> None:
@@ -311,8 +311,8 @@ def compare_with_second_process(item: pytest.Item, seed: int, simulations: list[
         return
     with tempfile.TemporaryDirectory() as folder:
         file = pathlib.Path(folder) / "logs.json"
-        done = subprocess.run(
-            _command(item, seed),
+        process = subprocess.run(
+            _second_process_command(item, seed),
             cwd=item.config.invocation_params.dir,
             env=_environment(file),
             stdin=subprocess.DEVNULL,
@@ -322,7 +322,7 @@ def compare_with_second_process(item: pytest.Item, seed: int, simulations: list[
             errors="replace",
             check=False,
         )
-        if done.returncode == 0 and not file.exists():
+        if process.returncode == 0 and not file.exists():
             warnings.warn(
                 "the second process has skipped this test, so its results were not compared: it gets no options of "
                 "conftest.py, nor PYTEST_ADDOPTS (`--raft-once` omits the second run)",
@@ -330,10 +330,10 @@ def compare_with_second_process(item: pytest.Item, seed: int, simulations: list[
                 stacklevel=2,
             )
             return
-        if done.returncode != 0:
+        if process.returncode != 0:
             details = (
                 "It passed in this process, and not in one with another PYTHONHASHSEED and time zone "
-                f"(`--raft-once` leaves that out):\n{done.stdout[-OUTPUT_SHOWN:]}"
+                f"(`--raft-once` leaves that out):\n{process.stdout[-OUTPUT_CHARACTERS_MAX:]}"
             )
             raise _error(item, "the test passes in another process", seed, None, details)
         logs = json.loads(file.read_text())
@@ -344,24 +344,24 @@ def _compare(item: pytest.Item, simulations: list[Simulation[Any]], theirs: list
     __tracebackhide__ = True
     ours = _logs(simulations)
     if [log.seed for log in ours] != [seed for seed, _ in theirs]:
-        raise _other_commands(item, ours[0].seed)
+        raise _different_commands_error(item, ours[0].seed)
     for log, (_, others) in zip(ours, theirs, strict=True):
-        if list(map(_command_of, log.lines)) != list(map(_command_of, others)):
-            raise _other_commands(item, log.seed)
+        if list(map(_entry_fields, log.lines)) != list(map(_entry_fields, others)):
+            raise _different_commands_error(item, log.seed)
         for entry, line, other in zip(log.entries, log.lines, others, strict=True):
             if line != other:
-                raise _different(item, log.seed, entry, line, other)
+                raise _different_outcome_error(item, log.seed, entry, line, other)
 
 
 def _logs(simulations: list[Simulation[Any]]) -> list[ClusterLog]:
     return [log for one in simulations for log in one._logs or ()]
 
 
-def _command_of(line: str) -> list[str]:
+def _entry_fields(line: str) -> list[str]:
     return line.split(" ", 3)[:3]
 
 
-def _different(item: pytest.Item, seed: int, entry: Entry, line: str, other: str) -> SimulationError:
+def _different_outcome_error(item: pytest.Item, seed: int, entry: Entry, line: str, other: str) -> SimulationError:
     (*_, state, outcome), (*_, other_state, other_outcome) = line.split(" ", 4), other.split(" ", 4)
     check, what, one, two = "apply is deterministic", "came to", outcome, other_outcome
     if outcome == other_outcome:
@@ -373,7 +373,7 @@ def _different(item: pytest.Item, seed: int, entry: Entry, line: str, other: str
     return _error(item, check, seed, entry, details)
 
 
-def _other_commands(item: pytest.Item, seed: int) -> SimulationError:
+def _different_commands_error(item: pytest.Item, seed: int) -> SimulationError:
     details = (
         "In a process with another PYTHONHASHSEED and time zone its commands are other ones: draw them from the "
         "`random.Random` that `command` is given, and from nothing else."
@@ -384,12 +384,12 @@ def _other_commands(item: pytest.Item, seed: int) -> SimulationError:
 def _error(item: pytest.Item, check: str, seed: int, entry: Entry | None, details: str) -> SimulationError:
     from ._simulation import SimulationError
 
-    return SimulationError(check, seed=seed, entry=entry, details=details, again=how_again(item, seed))
+    return SimulationError(check, seed=seed, entry=entry, details=details, again=repeat_command(item, seed))
 
 
-def how_again(item: pytest.Item, seed: int | str) -> str:
+def repeat_command(item: pytest.Item, seed: int | str) -> str:
     """Return the command that runs a test with a seed."""
-    path, test = _place(item)
+    path, test = _test_location(item)
     name, options = f"{os.path.relpath(path, item.config.invocation_params.dir)}::{test}", f"--raft-seed {seed}"
     params = getattr(getattr(item, "callspec", None), "params", {})
     if "raft_seed" in params:
@@ -398,13 +398,13 @@ def how_again(item: pytest.Item, seed: int | str) -> str:
     return f"pytest {shlex.quote(name)} {options}"
 
 
-def _place(item: pytest.Item) -> tuple[str, str]:
+def _test_location(item: pytest.Item) -> tuple[str, str]:
     """Return the file of a test, and its name there."""
     path = getattr(item, "path", None) or item.reportinfo()[0]  # pytest 6 has no such attribute
     return str(path), item.nodeid.partition("::")[2]
 
 
-def _command(item: pytest.Item, seed: int) -> list[str]:
+def _second_process_command(item: pytest.Item, seed: int) -> list[str]:
     option = item.config.option
     command = [sys.executable, "-m", "pytest", f"--rootdir={item.config.rootpath}", "-o", "addopts="]
     if item.config.inipath is not None:
@@ -418,7 +418,7 @@ def _command(item: pytest.Item, seed: int) -> list[str]:
         command.append(f"--asyncio-mode={option.asyncio_mode}")
     if "raft_seed" in getattr(getattr(item, "callspec", None), "params", {}):
         command.append("--raft-seeds=1")
-    return [*command, "::".join(_place(item))]
+    return [*command, "::".join(_test_location(item))]
 
 
 def _environment(file: pathlib.Path) -> dict[str, str]:
@@ -427,5 +427,5 @@ def _environment(file: pathlib.Path) -> dict[str, str]:
         for name, value in os.environ.items()
         if name != "PYTEST_ADDOPTS" and not name.startswith(("PYTEST_XDIST", "COV_CORE"))
     }
-    other = "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"
-    return kept | {VARIABLE: str(file), "PYTHONHASHSEED": other, "TZ": TIME_ZONE}
+    hash_seed = "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"
+    return kept | {LOGS_FILE_VARIABLE: str(file), "PYTHONHASHSEED": hash_seed, "TZ": TIME_ZONE}

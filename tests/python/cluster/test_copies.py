@@ -158,9 +158,9 @@ async def test_what_cannot_be_compared_harms_nobody(make: Callable[[], Any], cap
     ],
 )
 async def test_results_are_compared_by_what_they_hold(one: object, other: object, is_same: bool) -> None:
-    assert (_copies.content(one) == _copies.content(other)) is is_same
-    assert _copies.content([one, {1, 2}]) is None
-    assert _copies.content([object()]) is None
+    assert (_copies.value_digest(one) == _copies.value_digest(other)) is is_same
+    assert _copies.value_digest([one, {1, 2}]) is None
+    assert _copies.value_digest([object()]) is None
 
 
 class Limits(aioraft.Replicated):
@@ -214,7 +214,7 @@ async def test_the_row_that_differs_is_named_and_of_several_none() -> None:
 
     def name() -> str:
         copies = _copies.StateComparison(lambda node, told: b"", lambda part, row: one._key_of(row))
-        return copies._name("it.prices", (0, *one._digest()), (0, *other._digest()))
+        return copies._describe_part("it.prices", (0, *one._digest()), (0, *other._digest()))
 
     other["7"] = 8
     assert name() == "it.prices['7']"
@@ -246,7 +246,7 @@ async def test_what_is_the_same_is_found_to_be(tmp_path: pathlib.Path, caplog: p
                 await node.snapshot()
                 await cluster.restart(node.id)
         machines = [node._state_machine for node in cluster.nodes]
-        assert all(isinstance(machine, Objects) and machine.copies._taken for machine in machines)
+        assert all(isinstance(machine, Objects) and machine.copies._digests_by_index for machine in machines)
         assert [node.status().difference for node in cluster.nodes] == [None] * 3
     assert not [record for record in caplog.records if record.name == "aioraft.copies"]
 

@@ -318,9 +318,9 @@ async def test_a_node_frees_nothing_for_a_former_start_in_its_own_process(
     async with raft_cluster(1, Adder, data_dir=tmp_path) as cluster:
         token = (await asyncio.create_task(cluster.nodes[0].lock("one", ttl=3600).__aenter__())).token
         await cluster.crash(1)
-        again = cluster._node(1)
+        again = cluster._make_node(1)
         again._metadata = {"start": "2"}
-        monkeypatch.setattr(cluster, "_node", lambda _: again)
+        monkeypatch.setattr(cluster, "_make_node", lambda _: again)
         await cluster.restart(1)
         # The node proposes its metadata at its start. If it freed the lock, it would do so before that.
         await until(lambda: again.status().metadata == {"start": "2"}, "the node to describe itself")

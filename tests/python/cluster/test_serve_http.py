@@ -21,7 +21,7 @@ from yarl import URL
 import aioraft
 from aioraft._cli import _serve_node
 from aioraft._cli._serve import Http
-from aioraft._cli._serve_node import _encoded, make_app, make_objects
+from aioraft._cli._serve_node import _encode_result, make_app, make_objects
 from aioraft.testing import TEST_CONFIG
 from processes import make_random, reserved_addresses
 
@@ -83,8 +83,8 @@ async def test_no_page_of_another_site_changes_anything(served: Served) -> None:
 
 
 async def test_what_json_lacks_is_answered_all_the_same() -> None:
-    assert json.loads(_encoded({(1, 2): b"x"})) == {"$dict": [[[1, 2], {"$bytes": "eA=="}]]}
-    assert json.loads(_encoded({(1, 2)})) == [[1, 2]]
+    assert json.loads(_encode_result({(1, 2): b"x"})) == {"$dict": [[[1, 2], {"$bytes": "eA=="}]]}
+    assert json.loads(_encode_result({(1, 2)})) == [[1, 2]]
 
 
 async def test_a_body_that_is_not_what_its_headers_say_is_the_clients_mistake(served: Served) -> None:
@@ -131,7 +131,7 @@ async def test_a_request_that_waits_for_a_majority_does_not_hold_up_the_end(monk
         app = make_app(node, node.objects, None, is_local=True)
         app.middlewares.append(note)
         async with ClientSession() as session:
-            async with node, _serve_node._served(node, app, Http(listen="127.0.0.1:0")) as url:
+            async with node, _serve_node._http_server(node, app, Http(listen="127.0.0.1:0")) as url:
                 put = asyncio.create_task(session.put(f"{url}/keys/a", data=b"1"))
                 await asked.wait()
             async with await put as answer:

@@ -169,7 +169,7 @@ def test_a_body_learns_that_its_lock_is_lost(node: aioraft.sync.Node[int]) -> No
             grant.check()
     closing.result(DEADLINE)
     with pytest.raises(aioraft.LockLostError), node.lock("one") as grant:
-        grant._claim.lose()
+        grant._claim.mark_lost()
         grant.check()
     with node.lock("one", timeout=DEADLINE):
         pass  # the lost lock was still released
@@ -402,7 +402,7 @@ def test_a_daemon_that_calls_while_the_interpreter_ends_says_nothing(
     client.ready()
     client.close()
     with monkeypatch.context() as ending:
-        ending.setattr(_wrapping._this, "is_ending", True)
+        ending.setattr(_wrapping._process_state, "is_ending", True)
         ending.setattr(_wrapping, "_STOPPED_WITHIN_S", 0)
         calling = threading.Thread(target=client.ready, daemon=True)
         calling.start()

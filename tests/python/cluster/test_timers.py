@@ -141,7 +141,7 @@ async def test_the_last_tick_is_remembered_until_the_next_one_is_due() -> None:
     """So a timer never ticks early because the cluster has forgotten its last tick."""
     for seconds in (0.001, 3600.0, 1e9):
         interval_ns = round(seconds * 1e9)
-        keep_ns = _timer._keep_ns(Interval(seconds), makes_up=False)
+        keep_ns = _timer._keep_ns(Interval(seconds), runs_missed=False)
         assert interval_ns < keep_ns <= interval_ns + 60 * 10**9
 
 

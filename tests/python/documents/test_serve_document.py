@@ -15,8 +15,7 @@ from typing import Any
 
 import pytest
 
-from aioraft._cli._serve import example, read_settings
-from aioraft._cli._serve import names_nodes as is_told_by
+from aioraft._cli._serve import example, lists_members_or_seeds, read_settings
 from certificates import Authority
 from documents import blocks, commands
 from served import QUICK, Served, serving, three_served
@@ -72,7 +71,7 @@ def test_the_program_uses_the_same_keys(served: list[Served], capsys: pytest.Cap
 def test_the_environment_is_a_whole_node() -> None:
     [variables] = blocks(DOCUMENT, "ini")
     environment = dict(line.split("=", 1) for line in variables.splitlines())
-    assert is_told_by(environment)
+    assert lists_members_or_seeds(environment)
     settings = read_settings("", environment=environment)
     assert settings.node["members"][settings.node["id"]] == "node-1:7400"
     assert (settings.http.token, settings.objects) == ("a long secret", {"hits": "Counter"})

@@ -46,7 +46,7 @@ def test_systemd_takes_the_unit(tmp_path: pathlib.Path) -> None:
 def test_it_is_not_started_again_in_vain() -> None:
     unit = service()
     assert unit["Restart"] == "on-failure"
-    assert set(map(int, unit["RestartPreventExitStatus"].split())) == {Status.USAGE, Status.EXPELLED}
+    assert set(map(int, unit["RestartPreventExitStatus"].split())) == {Status.USAGE, Status.REMOVED}
 
 
 def test_it_has_time_to_end() -> None:

@@ -14,7 +14,7 @@ from typing import Any
 
 import aioraft
 from aioraft._core import Core
-from aioraft._state_machine import ask_durable, has_snapshot
+from aioraft._state_machine import has_snapshot, read_durable_applied
 
 DEADLINE = 60.0
 """The limit for any wait in a test, in seconds. Even on a busy machine, only a hang takes this long."""
@@ -83,7 +83,7 @@ def make_core(
         state_machine=machine,
         batch=isinstance(machine, ScriptedBatch),
         snapshots=has_snapshot(machine),
-        durable_applied=ask_durable(machine),
+        durable_applied=read_durable_applied(machine),
     )
     use_echo(core)
     return core

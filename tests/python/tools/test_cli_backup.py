@@ -107,7 +107,7 @@ async def test_where_no_majority_runs_a_node_gives_what_it_has(
         await cluster.wait_agreement()
         cluster.isolate(leader.id)
         asked = ("backup", str(file), "--node", leader.address)
-        assert "--stale takes what the node has" in await typed(*asked, "--timeout", "0.5", status=Status.LATE)
+        assert "--stale takes what the node has" in await typed(*asked, "--timeout", "0.5", status=Status.TIMED_OUT)
         assert not list(tmp_path.iterdir())
         await typed(*asked, "--stale")
     await typed("restore", str(file), str(tmp_path / "new"))

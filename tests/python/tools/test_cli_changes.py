@@ -121,7 +121,7 @@ async def test_what_cannot_be_is_refused_and_what_takes_too_long_is_late(raft_cl
         with bound() as own:
             assert await as_json("add", address_of(own), "--id", "7", "--node", leader.address)
             # No node runs at this address, so the learner never catches up.
-            done = await complaint("promote", "7", "--node", leader.address, "--timeout", "1", status=Status.LATE)
+            done = await complaint("promote", "7", "--node", leader.address, "--timeout", "1", status=Status.TIMED_OUT)
             assert "node 7" in done
         assert await roles(leader) == {1: True, 7: False}
         assert await leader.propose(b"2") == 2

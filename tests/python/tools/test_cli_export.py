@@ -284,4 +284,4 @@ async def test_what_is_no_ready_made_object_is_named(
 def test_the_lines_in_the_documentation_are_read() -> None:
     (text,) = blocks("docs/operations.md", "json")
     lines = [_Line(number, record) for number, record in records(text.encode())]
-    assert [(line.kind, line.given["value"]) for line in lines] == [("Dict", 0.25), ("Map", b"hi")]
+    assert [(line.kind, line.decoded["value"]) for line in lines] == [("Dict", 0.25), ("Map", b"hi")]

@@ -15,7 +15,7 @@ import aioraft
 from aioraft import _cli, _core
 from aioraft._admin import AdminError
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._content import _as_lines, _as_object
+from aioraft._cli._content import _update_as_json, _update_as_lines
 from aioraft._cli._locks import ListedClient
 from aioraft.objects import Dict, Objects, Update
 from aioraft.testing.plugin import RaftCluster
@@ -94,8 +94,8 @@ async def test_what_is_got_can_be_put(raft_cluster: RaftCluster, capsys: pytest.
 
 async def test_a_change_is_one_line_whatever_its_value_is() -> None:
     update: Update[Any] = Update(7, {"a": "x\nb = y\x1b[2J", "$c": b"\xff\0"}, frozenset({"d"}), is_whole=False)
-    assert _as_lines(update) == 'a = x\\nb = y\\x1b[2J\n$c = {"$bytes": "/wA="}\nd is gone\n'
-    assert json.loads(_as_object(update)) == {
+    assert _update_as_lines(update) == 'a = x\\nb = y\\x1b[2J\n$c = {"$bytes": "/wA="}\nd is gone\n'
+    assert json.loads(_update_as_json(update)) == {
         "index": 7,
         "items": {"a": "x\nb = y\x1b[2J", "$c": {"$bytes": "/wA="}},
         "gone": ["d"],

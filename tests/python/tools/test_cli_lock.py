@@ -93,7 +93,7 @@ async def test_what_is_taken_is_not_run(raft_cluster: RaftCluster) -> None:
         (node,) = cluster.nodes
         async with node.lock("backup"):
             status, said, complained = await run(*under(node, "echo", "ran", options=("--timeout", "0")))
-        assert (status, said) == (Status.LATE, "")
+        assert (status, said) == (Status.TIMED_OUT, "")
         assert complained.startswith("aioraft lock: the lock 'backup' was not acquired in 0 s: held by ")
 
 
@@ -188,7 +188,7 @@ async def test_the_lock_of_a_killed_holder_lasts_for_its_ttl(raft_cluster: RaftC
             assert process.stdout is not None
             await process.stdout.readline()
             process.kill()
-        assert (await run(*under(node, "true", options=("--timeout", "0.2"))))[0] == Status.LATE
+        assert (await run(*under(node, "true", options=("--timeout", "0.2"))))[0] == Status.TIMED_OUT
 
 
 COUNTS_SIGNALS = """

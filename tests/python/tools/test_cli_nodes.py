@@ -235,7 +235,7 @@ async def test_a_leader_is_followed_a_few_times_and_named_where_it_cannot_be_ask
     assert _cli.main(["transfer", "--node", "a:1,b:2"]) == Status.REFUSED
     assert asked == ["a:1", "b:2", "a:1", "b:2"]
     # A request that may have taken effect is not repeated at another node.
-    for kind, status in (("lost", Status.UNKNOWN), ("unknown", Status.UNKNOWN), ("timed-out", Status.LATE)):
+    for kind, status in (("lost", Status.UNKNOWN), ("unknown", Status.UNKNOWN), ("timed-out", Status.TIMED_OUT)):
         answers |= {"a:1": AdminError("it is unclear", kind), "b:2": 2}  # type: ignore[arg-type]
         asked.clear()
         assert _cli.main(["transfer", "--node", "a:1,b:2"]) == status
@@ -278,7 +278,7 @@ async def test_what_takes_too_long_is_late_and_goes_on(raft_cluster: RaftCluster
         leader = await cluster.leader()
         await leader.propose(b"5")
         machine.let_go.clear()
-        late = await complaint("snapshot", "--node", leader.address, "--timeout", "0.3", status=Status.LATE)
+        late = await complaint("snapshot", "--node", leader.address, "--timeout", "0.3", status=Status.TIMED_OUT)
         assert "still being taken" in late
         assert await leader.propose(b"1") == 6
         machine.let_go.set()

@@ -216,7 +216,7 @@ def test_one_that_is_removed_ends_for_good(tmp_path: pathlib.Path) -> None:
     with three_served(tmp_path) as served:
         done = command("remove", "3", "--node", ",".join(one.address for one in served[:2]))
         assert done.returncode == 0, done
-        assert served[2].ended() == Status.EXPELLED
+        assert served[2].ended() == Status.REMOVED
         assert served[2].log.read_text().splitlines()[-1].startswith("aioraft serve: ")
 
 

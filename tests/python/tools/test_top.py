@@ -25,7 +25,7 @@ from rich.console import Console
 
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._members import CountedGroups, Member, Members, NodeStatus, Peer
-from aioraft._cli._top import History, NodeAnswer, Overview, Watched, overview, screen
+from aioraft._cli._top import History, NodeAnswer, Overview, PolledNode, overview, screen
 from processes import DEADLINE_S
 from served import Served, hears_hang_ups, three_served
 from test_cli import command
@@ -83,8 +83,8 @@ def member(number: int, *, connected: bool = True, votes: bool = True) -> Member
     return Member(id=number, address=f"n{number}:1", votes=votes, connected=connected, identity=None, metadata={})
 
 
-def watched(number: int, *answers: NodeAnswer, trouble: str | None = None) -> Watched:
-    return Watched(f"n{number}:1", answers, trouble)
+def watched(number: int, *answers: NodeAnswer, trouble: str | None = None) -> PolledNode:
+    return PolledNode(f"n{number}:1", answers, trouble)
 
 
 def shown(cluster: Overview, history: History | None = None, width: int = COLUMNS) -> str:
@@ -172,7 +172,7 @@ def test_while_a_leader_is_elected_that_is_said() -> None:
 
 
 def test_who_takes_no_commands_from_here_is_shown_as_the_others_see_it() -> None:
-    away = Watched("n2:1", trouble="node 2 takes commands only from its own machine", is_turned_away=True)
+    away = PolledNode("n2:1", trouble="node 2 takes commands only from its own machine", refuses_commands=True)
     cluster = overview([watched(1, look(1)), away, watched(3, look(3))], NOW)
     row = cluster.rows[1]
     assert (row.role, row.lag, row.term, row.health) == ("voter", 10, None, "connected")
@@ -180,7 +180,7 @@ def test_who_takes_no_commands_from_here_is_shown_as_the_others_see_it() -> None
 
 
 def test_an_address_where_nobody_has_answered_is_shown_as_such() -> None:
-    nobody = Watched("elsewhere:1", trouble="connecting to elsewhere:1 failed")
+    nobody = PolledNode("elsewhere:1", trouble="connecting to elsewhere:1 failed")
     cluster = overview([watched(1, look(1)), nobody], NOW)
     assert (cluster.rows[-1].id, cluster.rows[-1].health) == (None, "no answer")
     assert "elsewhere:1: connecting" in shown(cluster)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._errors import shown
+from aioraft._errors import safe_repr
 from documents import blocks
 
 SECONDS = ["election_timeout", "heartbeat_interval", "close_timeout", "handshake_timeout"]
@@ -26,14 +26,14 @@ def test_defaults_are_valid_and_frozen() -> None:
 
 
 @pytest.mark.parametrize("field", SECONDS)
-@pytest.mark.parametrize("value", ["1", True, -1, math.nan, math.inf, 10**5000, b""], ids=shown)
+@pytest.mark.parametrize("value", ["1", True, -1, math.nan, math.inf, 10**5000, b""], ids=safe_repr)
 def test_seconds_are_checked(field: str, value: Any) -> None:
     with pytest.raises(aioraft.ConfigError, match=rf"Config\.{field} = .*seconds"):
         aioraft.Config(**{field: value})
 
 
 @pytest.mark.parametrize("field", COUNTS)
-@pytest.mark.parametrize("value", [1.5, "1", True, -1, None, 2**60, 10**5000], ids=shown)
+@pytest.mark.parametrize("value", [1.5, "1", True, -1, None, 2**60, 10**5000], ids=safe_repr)
 def test_counts_are_checked(field: str, value: Any) -> None:
     if value is None and field in OPTIONAL:
         assert getattr(aioraft.Config(**{field: value}), field) is None  # type: ignore[arg-type]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._errors import shown
+from aioraft._errors import safe_repr
 from machines import Adder
 
 MEMBERS = {1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"}
@@ -69,7 +69,7 @@ def test_good_addresses(address: str) -> None:
         (7400, "host:port"),
         (("10.0.0.1", 7400), "host:port"),
     ],
-    ids=shown,
+    ids=safe_repr,
 )
 def test_bad_addresses(address: Any, says: str) -> None:
     with pytest.raises(aioraft.ConfigError, match=says) as caught:
@@ -103,7 +103,9 @@ def test_keys_that_are_text_are_told_from_numbers() -> None:
         node(members={"1": "127.0.0.1:7401"})
 
 
-@pytest.mark.parametrize("bad", [0, -1, 2**63, 10**5000, "1", "x" * 1000, 1.0, True, None, (1,), NotShown()], ids=shown)
+@pytest.mark.parametrize(
+    "bad", [0, -1, 2**63, 10**5000, "1", "x" * 1000, 1.0, True, None, (1,), NotShown()], ids=safe_repr
+)
 def test_ids(bad: Any) -> None:
     with pytest.raises(aioraft.ConfigError, match=r"^id = "):
         node(id=bad)
@@ -144,7 +146,7 @@ def test_an_address_belongs_to_one(twin: str) -> None:
         ("state_machine", Adder),
         pytest.param("state_machine", object(), id="state_machine-object"),  # its repr differs from run to run
     ],
-    ids=shown,
+    ids=safe_repr,
 )
 def test_other_arguments(argument: str, bad: Any) -> None:
     with pytest.raises(aioraft.ConfigError, match=rf"^{argument}(\[1\])? = ") as caught:

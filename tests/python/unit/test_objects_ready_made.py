@@ -15,7 +15,7 @@ import pytest_asyncio
 
 import aioraft
 from aioraft.objects import Counter, Dict, Job, List, Map, Objects, Queue, Set, _waiting
-from aioraft.objects._values import Table, head
+from aioraft.objects._values import Table, command_header
 from aioraft.testing import Cluster
 from replicas import Replicas, alone, snapshot
 from stub_core import settle
@@ -766,7 +766,7 @@ def test_a_queue_as_the_former_build_knew_it(caplog: pytest.LogCaptureFixture) -
     replicas = alone(lambda: Queue[str](maxsize=1, attempts=1))
 
     def former(command: str, *arguments: object) -> Any:
-        return replicas.apply(head("it", command, 1) + msgspec.msgpack.encode(arguments))
+        return replicas.apply(command_header("it", command, 1) + msgspec.msgpack.encode(arguments))
 
     former("put", "one", 0)
     former("put", "two", 0)

@@ -18,7 +18,7 @@ import aioraft
 from aioraft._entries import OBJECT, TIME
 from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table
 from aioraft.objects import _replicated as _schema
-from aioraft.objects._values import head
+from aioraft.objects._values import command_header
 from machines import Adder, Kept
 from replicas import Replicas, alone, snapshot
 
@@ -225,16 +225,16 @@ def test_a_state_that_no_node_could_restore_makes_no_snapshot() -> None:
 
 
 def test_no_command_takes_the_place_of_what_every_object_has() -> None:
-    assert {name for name in vars(aioraft.Replicated) if not name.startswith("_")} == _schema._TAKEN
+    assert {name for name in vars(aioraft.Replicated) if not name.startswith("_")} == _schema._RESERVED_NAMES
 
 
 def test_what_this_node_does_not_know_stops_it() -> None:
     replicas = alone(Careless)
-    for data in (head("it", "make", 2), head("else", "make", 1), b"", b"\x09it"):
+    for data in (command_header("it", "make", 2), command_header("else", "make", 1), b"", b"\x09it"):
         with pytest.raises(ObjectsMismatch, match="this node does not know"):
             replicas.apply(data)
     with pytest.raises(ObjectsMismatch, match="takes other arguments on this node"):
-        replicas.apply(head("it", "make", 1) + b"\x91\x01")
+        replicas.apply(command_header("it", "make", 1) + b"\x91\x01")
     assert not issubclass(ObjectsMismatch, Exception)  # otherwise it would become the command's result
 
 
@@ -478,7 +478,7 @@ def test_an_object_with_a_second_name_keeps_the_initial_values_of_the_first() ->
     old, replayed, restored = Store(), Store(), Store()
     replayed.count = restored.count = 2  # another default
     machines = [Objects({"a": old}), *(Objects(dict.fromkeys("ab", store)) for store in (replayed, restored))]
-    notes = [machine._knowledge.note(1, asks=False) for machine in machines[:2]]
+    notes = [machine._known_commands.note(1, asks=False) for machine in machines[:2]]
     for machine in machines[:2]:
         for index, note in enumerate(notes, 1):
             machine.apply(aioraft.Entry(index, 1, note, kind=TIME))

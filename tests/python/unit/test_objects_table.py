@@ -98,9 +98,9 @@ def test_a_value_is_changed_by_assignment_only() -> None:
 
 def test_parts_are_small() -> None:
     table: Table[int, None] = Table()
-    for key in range(_table._ROWS + 1):
+    for key in range(_table._ROWS_PER_PART + 1):
         table[key] = None
-    assert [len(keys) for keys, _ in table._snapshot()] == [_table._ROWS, 1]
+    assert [len(keys) for keys, _ in table._snapshot()] == [_table._ROWS_PER_PART, 1]
 
 
 def test_its_digest_is_that_of_earlier_builds() -> None:

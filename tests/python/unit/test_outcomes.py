@@ -87,7 +87,7 @@ def test_without_msgspec_both_sides_say_what_to_install(monkeypatch: pytest.Monk
         with pytest.raises(ImportError, match=r"pip install 'aioraft\[client\]'"):
             aioraft.connect("a:1")
         with pytest.raises(TypeError, match=r"pip install 'aioraft\[client\]'"):
-            _outcomes.written(_outcomes.of_result(5))
+            _outcomes.unwrap_result(_outcomes.of_result(5))
     finally:
         for cached in caches:
             cached.cache_clear()

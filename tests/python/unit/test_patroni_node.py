@@ -31,8 +31,8 @@ def test_a_node_that_cannot_start_is_started_later(
         return process
 
     monkeypatch.setattr(subprocess, "Popen", start_at_second)
-    monkeypatch.setattr(_companion, "_REST_S", 0.0)
-    companion = _companion.Companion(Settings.read(SECTION))
+    monkeypatch.setattr(_companion, "_RESTART_DELAY_S", 0.0)
+    companion = _companion.NodeSupervisor(Settings.read(SECTION))
     try:
         assert started.wait(60)
     finally:

@@ -12,8 +12,7 @@ import pytest
 
 import aioraft
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._serve import SECTIONS, Http, Log, example, read_settings, with_names_of_the_file
-from aioraft._cli._serve import names_nodes as is_told_by
+from aioraft._cli._serve import SECTIONS, Http, Log, example, lists_members_or_seeds, read_settings, with_toml_names
 from test_cli import command
 
 NODE = '[node]\nid = 1\nmembers = {1 = "127.0.0.1:7401"}\ndata_dir = "data/{id}"\n'
@@ -103,7 +102,7 @@ def test_a_node_by_name_fills_its_name_in() -> None:
 def test_a_mistake_is_one_sentence(text: str, said: str) -> None:
     with pytest.raises(aioraft.ConfigError) as raised:
         read_settings(text)
-    assert said in with_names_of_the_file(raised.value)
+    assert said in with_toml_names(raised.value)
 
 
 def test_the_environment_says_what_the_file_says() -> None:
@@ -120,7 +119,7 @@ def test_the_environment_says_what_the_file_says() -> None:
         "AIORAFT_SERVE_PORT": "tcp://10.0.0.1:80",  # Kubernetes sets this for a Service called aioraft-serve
         "AIORAFT_SERVE_SERVICE_HOST": "10.0.0.1",
     }
-    assert is_told_by(environment)
+    assert lists_members_or_seeds(environment)
     settings = read_settings("", environment=environment)
     assert settings.node == {"id": 2, "members": {1: "a:7400", 2: "b:7400"}, "data_dir": "/data/2"}
     assert (settings.http.listen, settings.http.token) == ("0.0.0.0:80", "12345678")

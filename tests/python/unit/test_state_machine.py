@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._state_machine import ask_durable, claim, has_batch, has_snapshot
+from aioraft._state_machine import claim, has_batch, has_snapshot, read_durable_applied
 from aioraft.testing import Cluster
 from machines import Adder, BatchAdder
 
@@ -86,14 +86,14 @@ def test_what_is_durable_is_the_place_of_an_entry() -> None:
     machine = Durable()
     for answer in (None, (1, 1), (7, 2)):
         machine.answer = answer
-        assert ask_durable(machine) == answer
+        assert read_durable_applied(machine) == answer
     for wrong in ((0, 0), (1, 0), (1,), [1, 1], 5, "11", (1, 2, 3), (True, 1), (1.0, 1), (2**64, 1)):
         machine.answer = wrong
         with pytest.raises(aioraft.ConfigError, match=r"durable_applied\(\) returned .* \(index, term\)"):
-            ask_durable(machine)
+            read_durable_applied(machine)
     machine.answer = LookupError("no table")
     with pytest.raises(aioraft.FatalError, match="durable_applied raised LookupError") as raised:
-        ask_durable(machine)
+        read_durable_applied(machine)
     assert raised.value.__cause__ is machine.answer
 
 

@@ -105,8 +105,8 @@ class BlockingPrices(aioraft.sync.Blocking, Prices): ...
 
 
 def test_a_class_with_the_mark_stands_for_the_one_that_nodes_have() -> None:
-    assert _objects.without_mark(BlockingPrices) is Prices
-    assert _objects.without_mark(aioraft.sync.Dict[float]) == objects.Dict[float]
+    assert _objects.without_blocking(BlockingPrices) is Prices
+    assert _objects.without_blocking(aioraft.sync.Dict[float]) == objects.Dict[float]
 
 
 def test_programs_that_do_not_use_it_do_not_load_it() -> None:

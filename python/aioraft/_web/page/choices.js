@@ -1,23 +1,23 @@
 // Choices that this browser remembers: the colours, and how far back the plots go.
 
-// Calls `chosen` with the present value, and again whenever the user chooses another one.
-export function choose(fieldset, chosen) {
+// Calls `onChange` with the present value, and again whenever the user chooses another one.
+export function choose(fieldset, onChange) {
   const key = `aioraft-${fieldset.id}`;
   const inputs = [...fieldset.querySelectorAll("input")];
-  const before = inputs.find(({ value }) => value === remembered(key));
-  if (before) before.checked = true;
-  chosen(inputs.find(({ checked }) => checked).value);
+  const stored = inputs.find(({ value }) => value === storedValue(key));
+  if (stored) stored.checked = true;
+  onChange(inputs.find(({ checked }) => checked).value);
   fieldset.addEventListener("change", ({ target }) => {
-    chosen(target.value);
+    onChange(target.value);
     try {
       localStorage.setItem(key, target.value);
     } catch {
-      // Then the choice holds until the page is closed.
+      // Without storage, the choice lasts only until the page is closed.
     }
   });
 }
 
-function remembered(key) {
+function storedValue(key) {
   try {
     return localStorage.getItem(key);
   } catch {

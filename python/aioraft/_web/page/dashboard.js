@@ -59,14 +59,14 @@ function show() {
 }
 
 // Returns a cell with the node's name and id, or only the id if it has no name.
-function called(id, names) {
+function nodeCell(id, names) {
   const name = names.short(id);
   return name === `node ${id}` ? name : { text: name, note: String(id), title: `${name}: node ${id}` };
 }
 
 function showNodes({ nodes, names }) {
   fill(byId("nodes"), nodes.map((node) => [
-    called(node.id, names),
+    nodeCell(node.id, names),
     { text: ROLES[node.role] ?? node.role ?? "–", className: node.role === "leader" ? "leader" : "" },
     { text: node.health[1], title: node.health[1], className: `health ${node.health[0]}` },
     count(node.lag),
@@ -81,7 +81,7 @@ function showMembers({ members, names }) {
     const page = pageOf(member, streams.mount);
     const { admin, http, name, ...others } = member.metadata;
     return [
-      called(member.id, names),
+      nodeCell(member.id, names),
       member.votes == null ? "–" : member.votes ? "yes" : "no",
       member.address,
       page ? { text: admin ?? http, href: page } : "–",
@@ -93,7 +93,7 @@ function showMembers({ members, names }) {
 function showLeaderships({ leaderships, names }) {
   fill(byId("leaderships"), leaderships.slice(0, LEADERSHIPS).map(({ at, term, leader, until }) => [
     moment(at),
-    called(leader, names),
+    nodeCell(leader, names),
     until == null ? "–" : duration(Math.min(until, now_s()) - at),
     count(term),
   ]), "No leader has been seen since these nodes began.");
@@ -123,11 +123,12 @@ function showLocks({ locks: listed, clients, names }) {
   text(byId("clients-total"), clients.sessions == null ? "" : `${count(clients.sessions)} known to the cluster`);
 }
 
-let isDue = false;
+let isRenderScheduled = false;
 const streams = new Streams(document.documentElement.dataset.mount, () => {
-  if (isDue) return;
-  isDue = true;
-  setTimeout(() => { isDue = false; show(); }, 100); // several nodes send their states at about the same time
+  if (isRenderScheduled) return;
+  isRenderScheduled = true;
+  // Several nodes send their states at about the same time.
+  setTimeout(() => { isRenderScheduled = false; show(); }, 100);
 });
 const search = new Locks(byId("search"), () => streams.page, () => show());
 const groups = new Groups(byId("groups"), () => streams.pages);

@@ -5,21 +5,21 @@ import { choose } from "./choices.js";
 import { bytes, count } from "./format.js";
 import { fill, text } from "./tables.js";
 
-const ASK_MS = 3000;
-const SHOWN = 100;
-const FIGURES = { rate: "commands_per_s", size: "size_bytes" };
+const REFRESH_MS = 3000;
+const SHOWN_MAX = 100;
+const SORT_FIELDS = { rate: "commands_per_s", size: "size_bytes" };
 
 export class Groups {
-  // `where` returns the URLs of the nodes that answer.
-  constructor(section, where) {
-    Object.assign(this, { section, where, names: null, answer: null, asked: null, order: "rate" });
+  // `nodeUrls` returns the URLs of the nodes that answer.
+  constructor(section, nodeUrls) {
+    Object.assign(this, { section, nodeUrls, names: null, answer: null, abortController: null, order: "rate" });
     this.search = section.querySelector("input[type=search]");
-    this.search.addEventListener("input", () => this.ask());
+    this.search.addEventListener("input", () => this.refresh());
     choose(section.querySelector("fieldset"), (order) => {
       this.order = order;
-      this.ask();
+      this.refresh();
     });
-    setInterval(() => { if (!document.hidden) this.ask(); }, ASK_MS);
+    setInterval(() => { if (!document.hidden) this.refresh(); }, REFRESH_MS);
   }
 
   // `counts` are those of a node's status; a client and older nodes have none. Without groups there is no table.
@@ -27,21 +27,22 @@ export class Groups {
     const wasHidden = this.section.hidden;
     this.section.hidden = !counts?.known;
     this.names = names;
-    this.areSpread = counts?.copies < counts?.known;
-    if (wasHidden && !this.section.hidden) this.ask();
+    this.lacksSomeCopies = counts?.copies < counts?.known;
+    if (wasHidden && !this.section.hidden) this.refresh();
     this.fill();
   }
 
-  async ask() {
+  async refresh() {
     if (this.section.hidden) return;
     const query = new URLSearchParams({ search: this.search.value.trim(), order: this.order });
-    this.asked?.abort();
-    const { signal } = (this.asked = new AbortController());
-    const urls = this.areSpread ? this.where() : this.where().slice(0, 1);
-    const asked = urls.map(async (url) => (await fetch(`${url}groups?${query}`, { signal })).json());
-    const answers = (await Promise.allSettled(asked)).map(({ value }) => value).filter((value) => value?.groups);
+    this.abortController?.abort();
+    const { signal } = (this.abortController = new AbortController());
+    const urls = this.lacksSomeCopies ? this.nodeUrls() : this.nodeUrls().slice(0, 1);
+    const requests = urls.map(async (url) => (await fetch(`${url}groups?${query}`, { signal })).json());
+    const answers = (await Promise.allSettled(requests)).map(({ value }) => value).filter((value) => value?.groups);
     if (signal.aborted || !answers.length) return; // the last answer stays
-    this.answer = { groups: merged(answers, FIGURES[this.order]), found: Math.max(...answers.map(({ found }) => found)) };
+    const groups = mergeAnswers(answers, SORT_FIELDS[this.order]);
+    this.answer = { groups, found: Math.max(...answers.map(({ found }) => found)) };
     this.fill();
   }
 
@@ -61,13 +62,13 @@ export class Groups {
 }
 
 // Merges the nodes' answers. For each group it prefers a node with a copy: only such a node has the group's figures.
-function merged(answers, figure) {
+function mergeAnswers(answers, sortField) {
   const rows = new Map();
   for (const group of answers.flatMap(({ groups }) => groups)) {
     const key = JSON.stringify([group.kind, group.name]);
     if (rows.get(key)?.node == null) rows.set(key, group);
   }
   const groups = [...rows.values()];
-  if (figure) groups.sort((one, other) => (other[figure] ?? -1) - (one[figure] ?? -1));
-  return groups.slice(0, SHOWN);
+  if (sortField) groups.sort((one, other) => (other[sortField] ?? -1) - (one[sortField] ?? -1));
+  return groups.slice(0, SHOWN_MAX);
 }

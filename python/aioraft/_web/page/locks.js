@@ -2,14 +2,14 @@
 // one of the nodes.
 
 const LISTED_MAX = 100;
-const ASK_MS = 3000;
+const REFRESH_MS = 3000;
 
 export class Locks {
-  // `where` returns the URL of a node's pages. `changed` is called when there is an answer.
-  constructor(input, where, changed) {
-    Object.assign(this, { input, where, changed, answer: null, asked: null });
+  // `nodeUrl` returns the URL of a node's pages. `onChange` is called when there is an answer.
+  constructor(input, nodeUrl, onChange) {
+    Object.assign(this, { input, nodeUrl, onChange, answer: null, abortController: null });
     input.addEventListener("input", () => this.ask());
-    setInterval(() => { if (this.isAsking && !document.hidden) this.ask(); }, ASK_MS);
+    setInterval(() => { if (this.needsRequests && !document.hidden) this.ask(); }, REFRESH_MS);
   }
 
   get text() {
@@ -18,8 +18,8 @@ export class Locks {
 
   // Returns {locks, found, held, more}: `found` is how many locks match the search, `held` how many there are.
   find(listed) {
-    this.isAsking = this.text !== "" || listed.length >= LISTED_MAX;
-    if (!this.isAsking) return { locks: listed, found: listed.length, held: listed.length, more: false };
+    this.needsRequests = this.text !== "" || listed.length >= LISTED_MAX;
+    if (!this.needsRequests) return { locks: listed, found: listed.length, held: listed.length, more: false };
     if (this.answer?.text === this.text) return this.answer;
     const words = this.text.toLowerCase();
     const locks = listed.filter((one) => `${one.kind} ${one.name} ${one.note}`.toLowerCase().includes(words));
@@ -28,16 +28,17 @@ export class Locks {
 
   async ask() {
     const text = this.text;
-    this.changed();
-    this.asked?.abort();
-    this.asked = new AbortController();
+    this.onChange();
+    this.abortController?.abort();
+    this.abortController = new AbortController();
     try {
-      const answer = await fetch(`${this.where()}locks?search=${encodeURIComponent(text)}`, { signal: this.asked.signal });
+      const url = `${this.nodeUrl()}locks?search=${encodeURIComponent(text)}`;
+      const answer = await fetch(url, { signal: this.abortController.signal });
       this.answer = answer.ok ? { ...await answer.json(), text } : null;
     } catch (error) {
       if (error.name === "AbortError") return;
       this.answer = null; // until a node answers, `find` searches the locks in the nodes' event streams
     }
-    this.changed();
+    this.onChange();
   }
 }

@@ -1,8 +1,8 @@
 // The names of nodes, or their ids if they have none.
 
-const CLIENTS = 2 ** 63; // the lowest id of a client
+const FIRST_CLIENT_ID = 2 ** 63; // the lowest id of a client
 
-export const isClient = (id) => id >= CLIENTS;
+export const isClient = (id) => id >= FIRST_CLIENT_ID;
 
 export class Names {
   constructor(members) {

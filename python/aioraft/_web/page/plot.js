@@ -5,9 +5,9 @@ import { clock } from "./format.js";
 const NAMESPACE = "http://www.w3.org/2000/svg";
 const HEIGHT = 176;
 const LEFT = 54;
-const ABOVE = 8;
-const BELOW = 22;
-const NAME = 52; // the width of a mark's name, with the space around it
+const TOP = 8;
+const BOTTOM = 22;
+const MARK_NAME_WIDTH = 52; // the width of a mark's name, with the space around it
 const RECENT_S = 5; // an older value is not shown as the present one
 
 export class Plot {
@@ -16,9 +16,9 @@ export class Plot {
     Object.assign(this, { lines, scale, show, hasArea, at: null, data: null, marks: [] });
     this.figures = parent.querySelector(".figures");
     this.svg = parent.appendChild(element("svg", { role: "img", tabindex: 0, height: HEIGHT }));
-    this.svg.addEventListener("pointermove", (event) => this.point(event.offsetX));
-    this.svg.addEventListener("pointerleave", () => this.point(null));
-    this.svg.addEventListener("blur", () => this.point(null));
+    this.svg.addEventListener("pointermove", (event) => this.moveCursor(event.offsetX));
+    this.svg.addEventListener("pointerleave", () => this.moveCursor(null));
+    this.svg.addEventListener("blur", () => this.moveCursor(null));
     this.svg.addEventListener("keydown", (event) => this.step(event));
     new ResizeObserver(() => this.draw()).observe(parent);
   }
@@ -29,7 +29,7 @@ export class Plot {
     this.draw();
   }
 
-  point(x) {
+  moveCursor(x) {
     const { span_s, until_s } = this.data ?? {};
     this.at = x == null || span_s == null ? null : until_s - span_s * (1 - (x - LEFT) / (this.width - LEFT));
     this.draw();
@@ -54,8 +54,9 @@ export class Plot {
     const values = points.flatMap((point) => this.lines.map(({ key }) => point[key])).filter((value) => value != null);
     const { ticks, place } = this.scale(values);
     const x = (at) => LEFT + (this.width - LEFT) * (1 - (until_s - at) / span_s);
-    const y = (value) => ABOVE + (HEIGHT - ABOVE - BELOW) * (1 - place(value));
-    const upright = (name, at) => element("line", { class: name, x1: x(at), x2: x(at), y1: ABOVE, y2: HEIGHT - BELOW });
+    const y = (value) => TOP + (HEIGHT - TOP - BOTTOM) * (1 - place(value));
+    const verticalLine = (name, at) =>
+      element("line", { class: name, x1: x(at), x2: x(at), y1: TOP, y2: HEIGHT - BOTTOM });
 
     const parts = ticks.flatMap((tick) => [
       element("line", { class: "grid", x1: LEFT, x2: this.width, y1: y(tick), y2: y(tick) }),
@@ -70,16 +71,18 @@ export class Plot {
     const names = [];
     let free = this.width; // there is room for names to the left of this
     for (const { at, name } of this.marks.filter((mark) => mark.at > until_s - span_s)) {
-      parts.push(upright("mark", at));
-      const isLate = x(at) > this.width - NAME;
-      const left = isLate ? x(at) - NAME : x(at);
-      if (left + NAME > free) continue;
-      const place = { x: x(at) + (isLate ? -6 : 6), y: ABOVE + 12, "text-anchor": isLate ? "end" : "start" };
+      parts.push(verticalLine("mark", at));
+      const isAtRightEdge = x(at) > this.width - MARK_NAME_WIDTH;
+      const left = isAtRightEdge ? x(at) - MARK_NAME_WIDTH : x(at);
+      if (left + MARK_NAME_WIDTH > free) continue;
+      const anchor = isAtRightEdge ? "end" : "start";
+      const place = { x: x(at) + (isAtRightEdge ? -6 : 6), y: TOP + 12, "text-anchor": anchor };
       names.push(element("text", { class: "name", ...place }, name));
       free = left;
     }
     for (const { key } of this.lines) {
-      const runs = unbroken(points, key).map((run) => run.map((point) => `${x(point.at).toFixed(1)} ${y(point[key]).toFixed(1)}`));
+      const runs = contiguousRuns(points, key)
+        .map((run) => run.map((point) => `${x(point.at).toFixed(1)} ${y(point[key]).toFixed(1)}`));
       if (this.hasArea) {
         const areas = runs.map((run) => `M${run[0].split(" ")[0]} ${y(0)}L${run.join("L")}V${y(0)}Z`);
         parts.push(element("path", { class: "area", d: areas.join("") }));
@@ -89,12 +92,12 @@ export class Plot {
     const isKnown = (point) => this.lines.some(({ key }) => point[key] != null);
     const isRecent = (point) => point.at >= until_s - Math.max(RECENT_S, (3 * span_s) / points.length);
     const shown = this.at == null ? points.findLast((point) => isKnown(point) && isRecent(point)) : nearest(points, this.at);
-    if (this.at != null && shown) parts.push(upright("cursor", shown.at));
+    if (this.at != null && shown) parts.push(verticalLine("cursor", shown.at));
     this.svg.replaceChildren(...parts, ...names);
-    this.tell(shown);
+    this.showFigures(shown);
   }
 
-  tell(shown) {
+  showFigures(shown) {
     const figures = this.lines.map(({ key, name }) => {
       const figure = document.createElement("span");
       figure.className = key;
@@ -129,7 +132,7 @@ export function logarithmic(values) {
 }
 
 // The points at which a line has a value, in runs without a gap.
-function unbroken(points, key) {
+function contiguousRuns(points, key) {
   const runs = [[]];
   for (const point of points) {
     if (point[key] != null) runs.at(-1).push(point);
@@ -142,8 +145,8 @@ const nearest = (points, at) =>
   points.reduce((one, other) => (Math.abs(other.at - at) < Math.abs(one.at - at) ? other : one), points[0]);
 
 function element(name, attributes, text) {
-  const made = document.createElementNS(NAMESPACE, name);
-  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
-  if (text != null) made.textContent = text;
-  return made;
+  const created = document.createElementNS(NAMESPACE, name);
+  for (const [key, value] of Object.entries(attributes)) created.setAttribute(key, value);
+  if (text != null) created.textContent = text;
+  return created;
 }

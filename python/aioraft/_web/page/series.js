@@ -4,7 +4,7 @@ import { isClient } from "./names.js";
 
 const POINTS = 150;
 const GAP_S = 3; // nodes send a sample every second: if two are further apart, some are missing
-const CLIENT_S = 5; // a client learns the commit index only now and then, so its rate is an average over this time
+const CLIENT_WINDOW_S = 5; // a client learns the commit index only now and then: its rate is averaged over this time
 
 // Returns {span_s, until_s, points}. Each of `points` is {at, rate, p50, p99}; null means not known.
 export function series(received, span_s, until_s) {
@@ -16,12 +16,12 @@ export function series(received, span_s, until_s) {
   const bounds_s = [...received.values()].find(({ state }) => state.latency_bounds_s.length)?.state.latency_bounds_s ?? [];
   const counts = latencies(nodes, bounds_s, first, last, width_s);
   const commitOf = (at) => highest(nodes.map((samples) => commitAt(samples, at)));
-  const over_s = [...received.keys()].every(isClient) ? Math.max(width_s, CLIENT_S) : width_s;
+  const window_s = [...received.keys()].every(isClient) ? Math.max(width_s, CLIENT_WINDOW_S) : width_s;
   const points = [];
   for (let place = first; place <= last; place += 1) {
     const at = place * width_s;
-    const [before, commit] = [commitOf(at - over_s), commitOf(at)];
-    const rate = commit == null || before == null ? null : Math.max(0, commit - before) / over_s;
+    const [before, commit] = [commitOf(at - window_s), commitOf(at)];
+    const rate = commit == null || before == null ? null : Math.max(0, commit - before) / window_s;
     const [p50, p99] = [0.5, 0.99].map((part) => quantile(bounds_s, counts[place - first], part));
     points.push({ at, rate, p50, p99 });
   }

@@ -2,10 +2,10 @@
 
 const RETRY_MS = 1000;
 const SILENCE_MS = 3500; // a node sends its state every second
-const LOOK_MS = 10000;
+const POLL_MS = 10000;
 const KEPT_S = 930; // a little more than the plots show
 const OFFSETS = 60; // how many recent messages are used to estimate the offset of a node's clock
-const CLOCK_SET_S = 1; // if the offset grows by more than this, a clock was set
+const CLOCK_SET_S = 1; // if the offset grows by more than this, a clock has jumped
 const ENDED = ["closed", "stopped"];
 
 // The time of this browser's clock, to which the times of all nodes are converted.
@@ -18,10 +18,10 @@ export function pageOf({ metadata: { admin, http } }, mount) {
 }
 
 export class Streams {
-  // `changed` is called whenever there is something new to show.
-  constructor(mount, changed) {
+  // `onChange` is called whenever there is something new to show.
+  constructor(mount, onChange) {
     this.mount = mount;
-    this.changed = changed;
+    this.onChange = onChange;
     this.streams = new Map(); // by URL
     this.received = new Map(); // by node: its last state, when it came, and its samples, oldest first
     this.open("");
@@ -38,7 +38,7 @@ export class Streams {
   // The state of a node, or null if it does not answer.
   live(id) {
     // A URL may reach another node than before, behind a load balancer, or a process whose node has not started yet.
-    const isSent = [...this.streams.values()].some(({ sends }) => sends === id);
+    const isSent = [...this.streams.values()].some(({ liveId }) => liveId === id);
     return (isSent && this.received.get(id)?.state) || null;
   }
 
@@ -53,11 +53,11 @@ export class Streams {
 
   // The URLs of the pages of all nodes that can list groups, which clients cannot.
   get pages() {
-    return this.running().filter(({ sends }) => this.live(sends).node.role !== "client").map(({ url }) => url);
+    return this.running().filter(({ liveId }) => this.live(liveId).node.role !== "client").map(({ url }) => url);
   }
 
   running() {
-    return [...this.streams.values()].filter(({ sends }) => this.runs(sends));
+    return [...this.streams.values()].filter(({ liveId }) => this.runs(liveId));
   }
 
   // Whether a node answers, and has not ended.
@@ -68,98 +68,99 @@ export class Streams {
 
   open(url) {
     if (this.streams.has(url)) return;
-    // `id` is the node whose state came last on this stream. `sends` is the same, but null while no state comes.
-    const stream = { url, isUp: false, id: null, sends: null, downSince: now_s() };
+    // `id` is the node whose state came last on this stream. `liveId` is the same, but null while no state comes.
+    const stream = { url, isUp: false, id: null, liveId: null, downSince: now_s() };
     this.streams.set(url, stream);
     this.connect(stream);
   }
 
   connect(stream) {
-    if (document.hidden) this.look(stream);
+    if (document.hidden) this.pollStatus(stream);
     else this.listen(stream);
   }
 
   listen(stream) {
     const source = new EventSource(`${stream.url}events`);
-    stream.heardAt = Date.now();
+    stream.receivedAt = Date.now();
     stream.offsets_s = [];
-    const watching = setInterval(() => {
-      if (Date.now() - stream.heardAt > SILENCE_MS) this.lose(stream);
+    const silenceTimer = setInterval(() => {
+      if (Date.now() - stream.receivedAt > SILENCE_MS) this.onDisconnect(stream);
     }, 500);
     stream.end = () => {
       source.close();
-      clearInterval(watching);
+      clearInterval(silenceTimer);
     };
-    source.onerror = () => this.lose(stream);
+    source.onerror = () => this.onDisconnect(stream);
     source.onmessage = (event) => this.receive(stream, JSON.parse(event.data));
   }
 
-  async look(stream) {
-    const asking = new AbortController();
-    let isOver = false;
-    const silent = setTimeout(() => asking.abort(), SILENCE_MS);
+  async pollStatus(stream) {
+    const abortController = new AbortController();
+    let isCancelled = false;
+    const timeoutTimer = setTimeout(() => abortController.abort(), SILENCE_MS);
     stream.end = () => {
-      isOver = true;
-      asking.abort();
+      isCancelled = true;
+      abortController.abort();
     };
     try {
-      const node = await (await fetch(`${stream.url}status`, { signal: asking.signal, cache: "no-store" })).json();
-      if (isOver) return;
+      const response = await fetch(`${stream.url}status`, { signal: abortController.signal, cache: "no-store" });
+      const node = await response.json();
+      if (isCancelled) return;
       const before = this.received.get(node.id)?.state;
-      const nothing = { locks: [], clients: {}, leaderships: [], latency_bounds_s: [], is_leaving: false };
-      this.take(stream, { ...(before ?? nothing), node, samples: [] });
-      this.again(stream, LOOK_MS);
+      const emptyState = { locks: [], clients: {}, leaderships: [], latency_bounds_s: [], is_leaving: false };
+      this.storeState(stream, { ...(before ?? emptyState), node, samples: [] });
+      this.reconnectAfter(stream, POLL_MS);
     } catch {
-      if (!isOver) this.lose(stream);
+      if (!isCancelled) this.onDisconnect(stream);
     } finally {
-      clearTimeout(silent);
+      clearTimeout(timeoutTimer);
     }
   }
 
-  lose(stream) {
+  onDisconnect(stream) {
     stream.end();
     if (stream.isUp) {
       stream.isUp = false;
-      stream.sends = null;
+      stream.liveId = null;
       stream.downSince = now_s();
-      this.changed();
+      this.onChange();
     }
-    this.again(stream, RETRY_MS);
+    this.reconnectAfter(stream, RETRY_MS);
   }
 
-  again(stream, later_ms) {
-    const waiting = setTimeout(() => this.connect(stream), later_ms);
-    stream.end = () => clearTimeout(waiting);
+  reconnectAfter(stream, delay_ms) {
+    const timer = setTimeout(() => this.connect(stream), delay_ms);
+    stream.end = () => clearTimeout(timer);
   }
 
   receive(stream, state) {
-    stream.heardAt = Date.now();
+    stream.receivedAt = Date.now();
     // The nodes' clocks may differ, so all times are converted to this browser's. The message with the least delay
-    // gives the best offset. Only recent messages count, because clocks drift, and are set.
-    const newest_s = stream.heardAt / 1000 - state.now;
-    const isSet = newest_s - Math.min(...stream.offsets_s) > CLOCK_SET_S;
-    stream.offsets_s = [...(isSet ? [] : stream.offsets_s), newest_s].slice(-OFFSETS);
+    // gives the best offset. Only recent messages count, because clocks drift and jump.
+    const newest_s = stream.receivedAt / 1000 - state.now;
+    const clockJumped = newest_s - Math.min(...stream.offsets_s) > CLOCK_SET_S;
+    stream.offsets_s = [...(clockJumped ? [] : stream.offsets_s), newest_s].slice(-OFFSETS);
     const offset_s = Math.min(...stream.offsets_s);
     for (const one of [...state.samples, ...state.leaderships]) one.at += offset_s;
-    this.take(stream, state);
+    this.storeState(stream, state);
   }
 
-  take(stream, state) {
+  storeState(stream, state) {
     stream.isUp = true;
     const { id, trouble, error } = state.node;
     stream.trouble = trouble ?? error; // a node that has not started yet sends only this
-    stream.sends = id ?? null;
+    stream.liveId = id ?? null;
     if (id != null) {
       stream.id = id;
       state.node.peers = peersOf(state.node);
-      const samples = joined(this.received.get(id)?.samples ?? [], state.samples);
+      const samples = mergeSamples(this.received.get(id)?.samples ?? [], state.samples);
       this.received.set(id, { state, at: now_s(), samples });
       for (const peer of state.node.peers) {
         const url = pageOf(peer, this.mount);
         if (url && peer.id !== this.own.id) this.open(url);
       }
     }
-    this.changed();
+    this.onChange();
   }
 }
 
@@ -173,7 +174,7 @@ function peersOf({ role, peers }) {
 }
 
 // Appends the newer samples without duplicates: after a reconnection, a node sends its earlier samples again.
-function joined(samples, newer) {
+function mergeSamples(samples, newer) {
   if (!newer.length) return samples;
   const oldest = newer.at(-1).at - KEPT_S;
   return [...samples.filter(({ at }) => at > oldest && at < newer[0].at - 0.5), ...newer];

@@ -5,7 +5,7 @@ import { isClient, Names } from "./names.js";
 import { hasEnded } from "./streams.js";
 import { verdict } from "./verdict.js";
 
-const UNNAMED = "default"; // the name of a cluster by default
+const DEFAULT_CLUSTER_NAME = "default"; // the name of a cluster by default
 const LAG_OF_A_BUSY_NODE = 5000; // entries; at tens of thousands of proposals a second, so many are in flight
 
 export function view(streams) {
@@ -15,7 +15,7 @@ export function view(streams) {
   if (!known.length) return null;
 
   // The newest term counts: a node that is cut off may still know the former leader.
-  const newest = known.reduce((one, other) => (knows(other) > knows(one) ? other : one));
+  const newest = known.reduce((one, other) => (recency(other) > recency(one) ? other : one));
   const leader = newest.node.leader ?? null;
   const elected = leader == null ? null : streams.live(leader);
   const lead = elected?.node.role === "leader" ? elected : null; // it may have closed, or not know yet that it leads
@@ -25,7 +25,7 @@ export function view(streams) {
   const names = new Names(members);
   const cluster = { streams, live, newest, leader, lead, reporter, history, names };
   return {
-    name: newest.node.cluster === UNNAMED ? "aioraft" : newest.node.cluster,
+    name: newest.node.cluster === DEFAULT_CLUSTER_NAME ? "aioraft" : newest.node.cluster,
     version: newest.node.version,
     names,
     verdict: verdict(cluster, members),
@@ -42,7 +42,7 @@ export function view(streams) {
 
 // Ranks a state by how current it is. Within a term, the leader ranks highest, then a node that knows the leader. A
 // node that has ended ranks lowest.
-function knows(state) {
+function recency(state) {
   const { term, leader, role } = state.node;
   if (hasEnded(state)) return -1;
   return (term ?? 0) * 4 + (leader == null ? 0 : role === "leader" ? 3 : role === "client" ? 1 : 2);
@@ -56,20 +56,22 @@ function membersOf({ node }) {
 
 // Changes under way. They end by themselves, or wait for an operator.
 function changes({ live, lead, names }, members) {
-  const said = [];
+  const messages = [];
   const leaving = live.filter((state) => state.is_leaving).map(({ node }) => node.id);
-  if (leaving.length) said.push(`${names.all(leaving)} ${leaving.length > 1 ? "are" : "is"} about to end`);
+  if (leaving.length) messages.push(`${names.all(leaving)} ${leaving.length > 1 ? "are" : "is"} about to end`);
   for (const { id, votes, connected, matched, state } of lead?.node.peers ?? []) {
     const missing = matched == null ? 0 : lead.node.last_index - matched;
-    if (state === "snapshot") said.push(`${names.full(id)} is sent the whole state`);
-    else if (!votes && !connected) said.push(`${names.full(id)} was added, and has not joined`);
-    else if (!votes && missing > LAG_OF_A_BUSY_NODE) said.push(`${names.full(id)} gets ${count(missing)} entries before it can vote`);
+    if (state === "snapshot") messages.push(`${names.full(id)} is sent the whole state`);
+    else if (!votes && !connected) messages.push(`${names.full(id)} was added, and has not joined`);
+    else if (!votes && missing > LAG_OF_A_BUSY_NODE) {
+      messages.push(`${names.full(id)} gets ${count(missing)} entries before it can vote`);
+    }
   }
   const versions = [...new Set(live.map(({ node }) => node.version))].sort();
-  if (versions.length > 1) said.push(`an upgrade: versions ${versions.join(" and ")} run`);
+  if (versions.length > 1) messages.push(`an upgrade: versions ${versions.join(" and ")} run`);
   const forming = members.length && live.some(({ node }) => node.role === "forming");
-  if (forming) said.push("the first nodes wait for each other");
-  return said.join("; ");
+  if (forming) messages.push("the first nodes wait for each other");
+  return messages.join("; ");
 }
 
 function nodeOf(member, cluster) {
@@ -82,13 +84,13 @@ function nodeOf(member, cluster) {
     // Entries that its disk lacks, as the leader knows, and entries that its application has not applied.
     const lag = (unsent ?? 0) + Math.max(0, own.commit - own.python_applied);
     // Running peers that this node is not connected to. A peer that is down is reported in its own row.
-    const apart = own.peers.filter(({ id, connected }) => !connected && streams.runs(id)).map(({ id }) => id);
+    const disconnected = own.peers.filter(({ id, connected }) => !connected && streams.runs(id)).map(({ id }) => id);
     const health = own.role === "stopped" ? ["bad", "has stopped: see its log"]
       : own.role === "closed" ? ["bad", "is closed"]
       : own.role === "forming" ? ["late", "waits for the other founders"]
       : own.leader == null ? ["bad", "knows of no leader"]
       : lag > LAG_OF_A_BUSY_NODE ? ["late", "catching up"]
-      : apart.length ? ["late", `no connection to ${names.all(apart)}`]
+      : disconnected.length ? ["late", `no connection to ${names.all(disconnected)}`]
       : own.difference ? ["bad", own.difference]
       : own.out_of_reach ? ["late", own.out_of_reach]
       : own.certificates_trouble ? ["late", own.certificates_trouble]

@@ -1,4 +1,4 @@
-"""How a process with a web server ends: first it gets no new requests, then another node leads, then its node closes.
+"""Graceful shutdown of a web server: stop new requests, then transfer leadership, then close the node.
 
 Web servers stop listening at the first signal, and notify the application only afterwards. So this module handles the
 signal first, and passes it on to the server when the node has transferred leadership.
@@ -22,7 +22,7 @@ from .._errors import ConfigError, FatalError, RaftError
 from .._node import Node
 from ._admin import Recorder
 
-__all__ = ["SIGNALS", "Leaving", "hand_over", "handle_signals_first", "running"]
+__all__ = ["SIGNALS", "GracefulShutdown", "hand_over", "handle_signals_first", "running"]
 
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 _PORT_TIMEOUT_S: Final = 25.0
@@ -38,27 +38,27 @@ async def hand_over(node: Calls[Any], *, linger: float = 0.0) -> None:
     leadership if it leads, and the streams of `/events` end. Raises only CancelledError: if no other node can take
     over, this one leads until it is closed.
     """
-    watch = Recorder.of(node)
-    watch.is_leaving = True
+    recorder = Recorder.of(node)
+    recorder.is_leaving = True
     try:
         await asyncio.sleep(linger)
-        if isinstance(node, Node) and _could_hand_over(node):
+        if isinstance(node, Node) and _can_transfer_leadership(node):
             await node.transfer_leader(timeout=node.config.close_timeout)
     except RaftError as error:
-        number = node.status().id
+        node_id = node.status().id
         # Warn only if another voter is still connected: the transfer also fails when all nodes end at the same time.
         _log.log(
-            logging.WARNING if isinstance(node, Node) and _could_hand_over(node) else logging.INFO,
+            logging.WARNING if isinstance(node, Node) and _can_transfer_leadership(node) else logging.INFO,
             "node %d leads until it is closed, because no other one has taken over: %s",
-            number,
+            node_id,
             error,
-            extra={"aioraft": {"node": number}},
+            extra={"aioraft": {"node": node_id}},
         )
     finally:
-        watch.end()
+        recorder.end()
 
 
-def _could_hand_over(node: Node[Any]) -> bool:
+def _can_transfer_leadership(node: Node[Any]) -> bool:
     """Whether the node leads, and another voter is connected that could take over."""
     try:
         status = node.status()
@@ -74,27 +74,27 @@ async def running(node: Calls[Any]) -> AsyncGenerator[None]:
     After such a failure only a new process, which a supervisor starts, can open the data directory again.
     """
     async with contextlib.AsyncExitStack() as stack:
-        await _enter(node, stack)
-        watching = asyncio.create_task(_exit_if_disk_fails(node))
+        await _start_node(node, stack)
+        disk_watch_task = asyncio.create_task(_exit_if_disk_fails(node))
         try:
             yield
         finally:
-            watching.cancel()
+            disk_watch_task.cancel()
 
 
-async def _enter(node: Calls[Any], stack: contextlib.AsyncExitStack) -> None:
+async def _start_node(node: Calls[Any], stack: contextlib.AsyncExitStack) -> None:
     """Start `node`. If its port is in use, wait for it: when gunicorn reloads an application, the former process still
     answers its last requests.
     """
     loop = asyncio.get_running_loop()
-    until_s = loop.time() + _PORT_TIMEOUT_S
+    deadline_s = loop.time() + _PORT_TIMEOUT_S
     has_warned = False
     while True:
         try:
             await stack.enter_async_context(node)
         except ConfigError as error:
-            is_taken = isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EADDRINUSE
-            if not is_taken or loop.time() >= until_s:
+            is_port_in_use = isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EADDRINUSE
+            if not is_port_in_use or loop.time() >= deadline_s:
                 raise
             if not has_warned:
                 _log.warning("the node waits up to %g s for its port: %s", _PORT_TIMEOUT_S, error)
@@ -120,12 +120,12 @@ def _exit() -> None:
     raise SystemExit(1)
 
 
-class Leaving:
+class GracefulShutdown:
     """Handles the signal that ends a process: the nodes transfer leadership, then the web server gets the signal."""
 
     def __init__(self, end: Callable[[int], object]) -> None:
         """`end` ends the server, and takes the signal's number. Create this inside the running loop."""
-        self._end = end
+        self._stop_server = end
         self._loop = asyncio.get_running_loop()
         self._nodes: list[tuple[Calls[Any], float]] = []
         self._handing_over: asyncio.Future[Any] | None = None
@@ -133,21 +133,21 @@ class Leaving:
     def add(self, node: Calls[Any], linger: float) -> None:
         self._nodes.append((node, linger))
 
-    def take(self, number: int) -> None:
+    def on_signal(self, number: int) -> None:
         """Handle a signal. A second signal cancels `hand_over`, so that the server ends at once."""
         if self._handing_over is None:
-            every = (hand_over(node, linger=linger) for node, linger in self._nodes)
-            self._handing_over = asyncio.gather(*every)
+            transfers = (hand_over(node, linger=linger) for node, linger in self._nodes)
+            self._handing_over = asyncio.gather(*transfers)
             self._handing_over.add_done_callback(functools.partial(self._finish, number))
         elif not self._handing_over.done():
             self._handing_over.cancel()
         else:
-            self._end(number)
+            self._stop_server(number)
 
     def _finish(self, number: int, handing_over: asyncio.Future[Any]) -> None:
         if not handing_over.cancelled():
             handing_over.exception()  # otherwise asyncio logs the CancelledError of a second signal
-        self._end(number)
+        self._stop_server(number)
 
 
 def handle_signals_first(node: Calls[Any], linger: float = 0.0) -> Callable[[], None]:
@@ -155,30 +155,32 @@ def handle_signals_first(node: Calls[Any], linger: float = 0.0) -> Callable[[], 
 
     A server that uses `loop.add_signal_handler` gets the signal at once, while leadership is being transferred.
     """
-    watch = Recorder.of(node)
-    if watch.is_guarded or threading.current_thread() is not threading.main_thread():
+    recorder = Recorder.of(node)
+    if recorder.has_signal_handlers or threading.current_thread() is not threading.main_thread():
         return lambda: None
-    former = {int(number): handler for number in SIGNALS if callable(handler := signal.getsignal(number))}
-    watch.is_served = functools.partial(_is_listening, getattr(former.get(signal.SIGTERM), "__self__", None))
-    leaving = Leaving(lambda number: former[number](number, None))
+    previous_handlers = {int(number): handler for number in SIGNALS if callable(handler := signal.getsignal(number))}
+    recorder.is_server_listening = functools.partial(
+        _is_listening, getattr(previous_handlers.get(signal.SIGTERM), "__self__", None)
+    )
+    leaving = GracefulShutdown(lambda number: previous_handlers[number](number, None))
     leaving.add(node, linger)
     loop = asyncio.get_running_loop()
 
-    def take(number: int, frame: FrameType | None) -> None:
+    def on_signal(number: int, frame: FrameType | None) -> None:
         if loop.is_closed():
-            former[number](number, frame)
+            previous_handlers[number](number, frame)
         else:
-            loop.call_soon_threadsafe(leaving.take, number)
+            loop.call_soon_threadsafe(leaving.on_signal, number)
 
     def undo() -> None:
-        watch.is_guarded = False
-        for number, handler in former.items():
-            if signal.getsignal(number) is take:
+        recorder.has_signal_handlers = False
+        for number, handler in previous_handlers.items():
+            if signal.getsignal(number) is on_signal:
                 signal.signal(number, handler)
 
-    watch.is_guarded = True
-    for number in former:
-        signal.signal(number, take)
+    recorder.has_signal_handlers = True
+    for number in previous_handlers:
+        signal.signal(number, on_signal)
     return undo
 
 
