@@ -118,13 +118,14 @@ nightly: venv ## Run the long checks, for hours; continues after a failure and e
 	@$(BIN)/python .ci/nightly.py $(STAGES) $(if $(SECONDS),--seconds $(SECONDS))
 
 # The Python checkers use one core each, and so does the last, long crate of a Rust build: in parallel they use two.
-verify: venv build ## Check formatting, lints, types and stubs; changes nothing
+verify: venv build ## Check formatting, lints, types, links in comments and stubs; changes nothing
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target verify-rust verify-python
 
 verify-rust:
 	cargo fmt --check
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
 	cargo clippy --release --workspace --all-targets --features aioraft/mutants,aioraft/echo,aioraft-benches/times -- -D warnings
+	RUSTDOCFLAGS='-D warnings' cargo doc --release --no-deps --document-private-items --features mutants,echo
 	rm -rf target/stubs
 	$(STUBS) --out target/stubs
 	diff -ru target/stubs stubs

@@ -140,8 +140,8 @@ async fn drain(application: Rc<Application>, wake: Arc<Notify>) {
                         }
                     }
                     port.cursor.set_applied(through);
-                    port.completions.consumed(bytes);
-                    port.inbox.nudge();
+                    port.completions.mark_applied(bytes);
+                    port.inbox.wake_driver();
                 }
                 Completion::Leadership(now) => {
                     if leader.is_none() && now.leader.is_some() {

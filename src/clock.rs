@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn boottime_never_goes_back_and_stays_near_the_kernels() {
+    fn boottime_never_goes_back_and_stays_near_clock_boottime() {
         let mut last_ns = boottime_ns();
         for _ in 0..10_000 {
             let now_ns = boottime_ns();

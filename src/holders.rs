@@ -17,7 +17,7 @@ mod lsof;
 mod proc;
 
 /// Advice in errors: another process of the same application has probably started this node already.
-pub(crate) const WORKERS: &str =
+pub(crate) const MULTIPLE_WORKERS_ADVICE: &str =
     "where several processes serve one application, as the workers of a web server do, one \
     process is the node, and the others connect to it with aioraft.connect (docs/clients.md)";
 
@@ -32,10 +32,10 @@ impl fmt::Display for Holders {
     /// For example "process 4711 (python3), process 4712 (python3)"; empty if no process is known.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (id, name)) in self.0.iter().take(NAMED_MAX).enumerate() {
-            let before = if at == 0 { "" } else { ", " };
+            let separator = if at == 0 { "" } else { ", " };
             match *id == std::process::id() {
-                true => write!(f, "{before}this process itself")?,
-                false => write!(f, "{before}process {id} ({name})")?,
+                true => write!(f, "{separator}this process itself")?,
+                false => write!(f, "{separator}process {id} ({name})")?,
             }
         }
         match self.0.len().saturating_sub(NAMED_MAX) {

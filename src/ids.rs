@@ -9,8 +9,8 @@ pub type GroupId = u64;
 /// The group of which every node has a replica. Its state contains the cluster's members and the clients' sessions.
 pub const FIRST_GROUP: GroupId = 1;
 
-/// In a Durable frame, stands for the log of all groups: the frame reports how much of that log is durable. No group
-/// has this id.
+/// A pseudo group id for Durable frames, in which a node reports to its peers what its disk holds. With this id, the
+/// frame reports how much of the log of all groups is durable. No group has this id.
 pub const WHOLE_LOG: GroupId = 0;
 
 /// Marks a Durable frame that carries no index, but the load of the groups that its sender leads. Older releases ignore
@@ -26,7 +26,7 @@ pub const DRIVER_TOKEN: Token = 1 << 63;
 /// A token with both of these bits belongs to a call that a node makes for a client, unless it is [`OWN_TOKEN`].
 pub const CLIENT_TOKEN: Token = DRIVER_TOKEN | 1 << 62;
 
-/// The token of calls that a node makes on its own initiative.
+/// The token of internal calls, which a node makes without a request of an application, client or tool.
 pub const OWN_TOKEN: Token = Token::MAX;
 
 /// Whether the caller is the application or a client. Both are answered only once the application has applied the

@@ -16,15 +16,15 @@ use socket2::SockRef;
 
 /// The write timeout by which a forked child recognises a node's sockets: 51 years. It has no effect, because these
 /// sockets never block. On Linux an accepted socket inherits it from its listener, but not on macOS.
-const MARK: Duration = Duration::from_secs(1_634_299_762);
+const MARKER_TIMEOUT: Duration = Duration::from_secs(1_634_299_762);
 
 /// The directory that lists the descriptors of this process.
-const DESCRIPTORS: &str = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };
+const DESCRIPTORS_DIR: &str = if cfg!(target_os = "linux") { "/proc/self/fd" } else { "/dev/fd" };
 
 /// Marks a socket, so that forked children close it. The socket must be non-blocking.
 pub(crate) fn mark(socket: &impl AsFd) {
     // If this fails, the socket still works.
-    let _ = SockRef::from(socket).set_write_timeout(Some(MARK));
+    let _ = SockRef::from(socket).set_write_timeout(Some(MARKER_TIMEOUT));
 }
 
 /// Called in a forked child: closes all marked sockets, and `files`.
@@ -36,21 +36,21 @@ pub(crate) fn mark(socket: &impl AsFd) {
 /// The system does not list the descriptors, or has no `/dev/null`: then nothing is closed. Or a descriptor cannot be
 /// replaced: then the remaining ones stay open.
 pub fn release_files(files: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
-    let nothing = File::options().read(true).write(true).open("/dev/null")?;
+    let dev_null = File::options().read(true).write(true).open("/dev/null")?;
     let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
     let files = files.into_iter().filter_map(|path| fs::metadata(path).ok().map(id)).collect::<BTreeSet<_>>();
-    let numbers = fs::read_dir(DESCRIPTORS)?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let numbers = fs::read_dir(DESCRIPTORS_DIR)?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     for number in numbers.collect::<Vec<RawFd>>() {
         // SAFETY: the descriptor was just listed as open, and a forked child has no other thread that could close it.
         // Only the descriptor with which the directory was listed is closed by now: the calls below then fail.
         let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
-        let is_marked = SockRef::from(&descriptor).write_timeout().is_ok_and(|timeout| timeout == Some(MARK));
+        let is_marked = SockRef::from(&descriptor).write_timeout().is_ok_and(|timeout| timeout == Some(MARKER_TIMEOUT));
         // SAFETY: as above. `file` is never dropped, so the descriptor stays open.
         let file = ManuallyDrop::new(unsafe { File::from_raw_fd(number) });
         if is_marked || file.metadata().is_ok_and(|metadata| files.contains(&id(metadata))) {
             // SAFETY: as above.
             let mut descriptor = ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(number) });
-            rustix::io::dup2(&nothing, &mut descriptor)?;
+            rustix::io::dup2(&dev_null, &mut descriptor)?;
         }
     }
     Ok(())

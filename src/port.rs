@@ -20,14 +20,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 pub use self::messages::{
-    ApplicationAnswer, Completion, Ended, Fatal, GroupListing, GroupOrder, Proposal, Request, CLAIM_TEXT_BYTES_MAX,
+    ApplicationAnswer, Completion, Exclusion, Fatal, GroupListing, GroupOrder, Proposal, Request, CLAIM_TEXT_BYTES_MAX,
     URGENT_TOKEN,
 };
 use self::results::Results;
-pub use self::status::{ForClients, Measured, PeerStatus, SnapshotCounts, Status};
+pub use self::status::{ClientCommandMetrics, NodeMetrics, PeerStatus, SnapshotCounts, Status};
 use crate::clock;
 pub use crate::engine::coordination::{ClaimAnswer, ClaimId, CoordinationAction, HeldClaim};
-pub use crate::engine::{Applied, CallEnd, Failure, Leadership, Token, Until};
+pub use crate::engine::{AppliedCommand, CallEnd, Failure, Leadership, Token, WatchUntil};
 pub use crate::ids::DRIVER_TOKEN;
 use crate::ids::{GroupId, NodeId};
 
@@ -87,12 +87,12 @@ impl Inbox {
     }
 
     /// Wakes the driver without a request, after the application has applied commands or moved its cursor.
-    pub fn nudge(&self) {
+    pub fn wake_driver(&self) {
         self.push(|_| ());
     }
 
     /// The length of the queue.
-    pub fn waiting(&self) -> usize {
+    pub fn queue_len(&self) -> usize {
         let queue = self.queue.lock();
         queue.batch.proposals.len() + queue.batch.requests.len() + queue.batch.listings.len()
     }
@@ -203,7 +203,7 @@ impl Completions {
     }
 
     /// The length of the queue.
-    pub fn waiting(&self) -> usize {
+    pub fn queue_len(&self) -> usize {
         self.queue.lock().len()
     }
 
@@ -217,8 +217,9 @@ impl Completions {
     }
 
     /// Called by the application after it has applied `bytes` of a [`Completion::Apply`]. Returns the bytes that are
-    /// not applied yet. When these fall below the driver's low-water mark, the application must call [`Inbox::nudge`].
-    pub fn consumed(&self, bytes: usize) -> usize {
+    /// not applied yet. When these fall below the driver's low-water mark, the application must call
+    /// [`Inbox::wake_driver`].
+    pub fn mark_applied(&self, bytes: usize) -> usize {
         if !self.is_of_first_group {
             self.unapplied_bytes_of_groups.fetch_sub(bytes, Ordering::Relaxed);
         }
@@ -247,16 +248,16 @@ impl Completions {
     }
 
     /// Called by the application after it has applied everything: whether it must wake the driver with
-    /// [`Inbox::nudge`].
+    /// [`Inbox::wake_driver`].
     pub fn has_withheld(&self) -> bool {
         self.has_withheld.load(Ordering::SeqCst)
     }
 }
 
 impl Drop for Completions {
-    /// Returns the bytes that this group's application never applied to the budget that the groups share.
+    /// Subtracts the bytes that this group's application never applied from the counter that the groups share.
     fn drop(&mut self) {
-        self.consumed(self.unapplied_bytes());
+        self.mark_applied(self.unapplied_bytes());
     }
 }
 
@@ -293,7 +294,7 @@ impl Cursor {
         index < before && self.is_awaited()
     }
 
-    /// Called by the application: whether it must wake the driver with [`Inbox::nudge`].
+    /// Called by the application: whether it must wake the driver with [`Inbox::wake_driver`].
     pub fn is_awaited(&self) -> bool {
         self.applied.load(Ordering::SeqCst) >= self.awaited.load(Ordering::SeqCst)
     }
@@ -318,20 +319,20 @@ pub struct Port {
     /// The node's status, which the driver refreshes.
     pub status: Arc<Mutex<Status>>,
     /// The groups for which the driver was woken. Only the first group's port uses this set.
-    pub woken: Arc<Mutex<BTreeSet<GroupId>>>,
+    pub woken_groups: Arc<Mutex<BTreeSet<GroupId>>>,
 }
 
 impl Port {
     /// The port of another group on the same node. The two share the driver's thread and its wake-ups.
     pub fn of_group(&self, group: GroupId, node: NodeId, application: Box<dyn Wake>) -> Self {
-        let driver = WakeForGroup { group, woken: self.woken.clone(), inbox: self.inbox.clone() };
+        let driver = GroupWaker { group, woken: self.woken_groups.clone(), inbox: self.inbox.clone() };
         Self {
             inbox: Arc::new(Inbox::new(Box::new(driver))),
             completions: Arc::new(self.completions.of_group(application)),
             cursor: Arc::new(Cursor::at(0)),
             results: Arc::default(),
             status: Arc::new(Mutex::new(Status { id: node, role: "follower", ..Default::default() })),
-            woken: Arc::default(),
+            woken_groups: Arc::default(),
         }
     }
 }
@@ -343,22 +344,22 @@ impl std::fmt::Debug for Port {
 }
 
 /// Wakes the driver for a group.
-struct WakeForGroup {
+struct GroupWaker {
     group: GroupId,
     woken: Arc<Mutex<BTreeSet<GroupId>>>,
     inbox: Arc<Inbox>,
 }
 
-impl Wake for WakeForGroup {
+impl Wake for GroupWaker {
     fn wake(&self) {
         self.woken.lock().insert(self.group);
-        self.inbox.nudge();
+        self.inbox.wake_driver();
     }
 }
 
 /// The longest time that a closing leader may take to transfer its leadership, in nanoseconds; `None` if there is no
 /// time. It is half of `drain`, the time limit for closing: the rest is for calls that wait for the next leader.
-pub fn hand_over_ns(drain: Duration) -> Option<u64> {
+pub fn transfer_timeout_ns(drain: Duration) -> Option<u64> {
     let half_ns = u64::try_from((drain / 2).as_nanos()).unwrap_or(u64::MAX);
     (half_ns > 0).then_some(half_ns)
 }
@@ -372,9 +373,9 @@ pub fn now_ns() -> u64 {
 mod tests {
     use super::*;
 
-    struct NoWake;
+    struct NoopWaker;
 
-    impl Wake for NoWake {
+    impl Wake for NoopWaker {
         fn wake(&self) {}
     }
 
@@ -391,7 +392,7 @@ mod tests {
 
     #[test]
     fn an_urgent_answer_overtakes_all_others() {
-        let completions = Completions::new(Box::new(NoWake));
+        let completions = Completions::new(Box::new(NoopWaker));
         let answered = |token| Completion::Ended(token, CallEnd::Answered { index: 9, answer: ClaimAnswer::Done });
         let failed = |token| Completion::Ended(token, CallEnd::Failed(Failure::Closed));
         let (one, two) = (URGENT_TOKEN | 1, URGENT_TOKEN | 2);
@@ -402,6 +403,6 @@ mod tests {
             other => panic!("{other:?}"),
         });
         assert_eq!(urgent.collect::<Vec<_>>(), [two, one]);
-        assert_eq!(completions.waiting(), 4);
+        assert_eq!(completions.queue_len(), 4);
     }
 }

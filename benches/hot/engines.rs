@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use aioraft::engine::command::Command;
 use aioraft::engine::{
-    Effect, Engine, EngineSettings, GroupId, HandOut, NodeId, Now, Opening, SnapshotPolicy, BOOTSTRAP, FIRST_GROUP,
+    ApplicationStep, Effect, Engine, EngineSettings, GroupId, InitialState, NodeId, Now, SnapshotPolicy, BOOTSTRAP,
+    FIRST_GROUP,
 };
 use aioraft::storage::{GroupState, LogReader, StorageError};
 use raft::eraftpb::{Entry, Message};
@@ -35,7 +36,7 @@ impl Engines {
         let voters = (1..=count).collect::<Vec<_>>();
         let mut engines = voters.iter().map(|id| engine(*id, &voters)).collect::<Vec<_>>();
         for (engine, id) in engines.iter_mut().zip(&voters) {
-            voters.iter().filter(|peer| *peer != id).for_each(|peer| engine.handle_route(*peer));
+            voters.iter().filter(|peer| *peer != id).for_each(|peer| engine.handle_connected(*peer));
         }
         let now = Now { boottime_ns: 1, wall_ns: 1 };
         let mut this = Self { engines, network: VecDeque::new(), now, proposed: 0, applied: 0, leads: false };
@@ -90,8 +91,8 @@ impl Engines {
                     _ => {}
                 }
             }
-            while let Some(handed) = engine.hand_out(HAND_OUT_BYTES).expect("a cached entry") {
-                let HandOut::Apply(batch) = handed else { continue };
+            while let Some(handed) = engine.next_application_step(HAND_OUT_BYTES).expect("a cached entry") {
+                let ApplicationStep::Apply(batch) = handed else { continue };
                 if at == LEADER {
                     self.applied += batch.entries.iter().filter(|entry| entry.token.is_some()).count() as u64;
                 }
@@ -119,14 +120,14 @@ fn engine(id: NodeId, voters: &[NodeId]) -> Engine {
         max_message_bytes: 1 << 20,
         max_inflight_messages: 32,
         max_uncommitted_bytes: 256 << 20,
-        max_fresh_bytes: 64 << 20,
+        max_buffered_bytes: 64 << 20,
         entry_cache_bytes: 64 << 20,
-        snapshots: SnapshotPolicy { possible: false, entries: u64::MAX, bytes: u64::MAX, trail: 0 },
+        snapshots: SnapshotPolicy { is_supported: false, entries: u64::MAX, bytes: u64::MAX, trail: 0 },
         has_objects: false,
     };
     let mut state = GroupState { truncated: BOOTSTRAP, last_index: BOOTSTRAP.0, ..Default::default() };
     (state.hard_state.term, state.hard_state.commit) = (BOOTSTRAP.1, BOOTSTRAP.0);
-    let opening = Opening { group: FIRST_GROUP, state, snapshot: None, durable: None, is_fresh: true };
+    let opening = InitialState { group: FIRST_GROUP, state, snapshot: None, durable: None, is_new_cluster: true };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     Engine::new(&settings, opening, Arc::new(NoLog), &logger).expect("an engine starts on an empty log")
 }

@@ -40,7 +40,8 @@ impl Frames {
 
     /// Decodes the frame, as a receiver does.
     pub fn decode(&self) -> Vec<Message> {
-        let header = Header::decode_open(&self.encoded, PROTOCOL_VERSION, FRAME_BYTES_MAX).expect("a valid frame");
+        let header =
+            Header::decode_after_handshake(&self.encoded, PROTOCOL_VERSION, FRAME_BYTES_MAX).expect("a valid frame");
         let end = HEADER_LEN + header.expect("a complete header").body_len;
         decode_raft(&self.encoded[HEADER_LEN..end], FRAME_BYTES_MAX).expect("a valid body").0
     }

@@ -7,7 +7,7 @@ use std::io::Write;
 
 use aioraft::engine::command::Command;
 use aioraft::engine::{BOOTSTRAP, FIRST_GROUP};
-use aioraft::storage::{disk, GroupWrite, Opened, WriteBatch};
+use aioraft::storage::{disk, GroupWrite, OpenLog, WriteBatch};
 use raft::eraftpb::Entry;
 use tempfile::TempDir;
 
@@ -18,7 +18,7 @@ const COMPACTION_INTERVAL: u64 = 4096;
 
 /// A node's log.
 pub struct Log {
-    opened: Opened,
+    opened: OpenLog,
     last: u64,
     appends: u64,
     _folder: TempDir,

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use aioraft::engine::command::Command;
-use aioraft::port::{Applied, Completion, Completions, Inbox, InboxBatch, Proposal, Wake};
+use aioraft::port::{AppliedCommand, Completion, Completions, Inbox, InboxBatch, Proposal, Wake};
 
 use super::VALUE;
 
@@ -47,7 +47,7 @@ impl Queues {
         let index = &mut self.index;
         let entries = self.taken.proposals.drain(..).map(|proposal| {
             *index += 1;
-            Applied { index: *index, term: 1, command: proposal.command, token: Some(proposal.token) }
+            AppliedCommand { index: *index, term: 1, command: proposal.command, token: Some(proposal.token) }
         });
         let entries = entries.collect::<Vec<_>>();
         let bytes = entries.iter().map(|entry| entry.command.as_bytes().len()).sum();
@@ -63,7 +63,7 @@ impl Queues {
         for completion in self.drained.drain(..) {
             let Completion::Apply { entries, bytes, .. } = completion else { continue };
             payload_bytes += entries.iter().map(|entry| entry.command.payload().len() as u64).sum::<u64>();
-            self.completions.consumed(bytes);
+            self.completions.mark_applied(bytes);
         }
         payload_bytes
     }

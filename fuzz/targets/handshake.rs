@@ -4,7 +4,7 @@
 
 use aioraft::engine::formation::Report;
 use aioraft::transport::handshake::{
-    check_admin, check_ends, decode_offer, decode_refusal, encode_offer, encode_refusal,
+    check_non_node_hello, check_peer_hello, decode_offer, decode_refusal, encode_offer, encode_refusal,
 };
 use aioraft::transport::wire::{FrameKind, Header, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
 use libfuzzer_sys::fuzz_target;
@@ -18,8 +18,8 @@ fuzz_target!(|bytes: &[u8]| {
     }
     let Ok(offer) = decode_offer(FrameKind::Hello, bytes) else { return };
     let _ = offer.common_version();
-    let _ = check_ends(&offer.hello, &offer.hello);
-    let _ = check_admin(1, &offer.hello);
+    let _ = check_peer_hello(&offer.hello, &offer.hello);
+    let _ = check_non_node_hello(1, &offer.hello);
     if let Some(report) = Report::decode(&offer.hello.formation) {
         assert_eq!(Report::decode(&report.encode()), Some(report));
     }

@@ -20,27 +20,28 @@ use super::settings::{duration, tls_files};
 use crate::engine::formation::Identity;
 use crate::engine::membership::{encode_changes, Metadata};
 use crate::engine::NodeId;
-use crate::python::hints::Figures;
-use crate::storage::snapshot::backup::Written;
+use crate::python::hints::AnyDict;
+use crate::storage::snapshot::backup::BackupSummary;
 use crate::transport::admin::client::{CallError, ToolCall};
 use crate::transport::admin::clients::{ClientConnection, ClientList, ListedClient};
 use crate::transport::admin::download::{DownloadError, Downloaded, Scope};
-use crate::transport::admin::groups::{Filter, GroupAsk, InGroup, ListGroups};
+use crate::transport::admin::groups::{Filter, GroupOperation, InGroup, ListGroups};
 use crate::transport::admin::messages::{
-    self, AdminAsk, Answer, Changed, Join, Joined, Member, MemberList, Problem, ProblemKind, Release, Status, Wanted,
+    self, AdminOperation, Answer, Changed, Join, Joined, ListLocks, Member, MemberList, Problem, ProblemKind, Release,
+    Status,
 };
-use crate::transport::tls::Files;
+use crate::transport::tls::TlsFiles;
 
 import_exception!(aioraft._admin, AdminError);
 
 /// A client, as `AdminClient.clients` returns it.
-type ClientOf = (NodeId, u64, Option<(String, u64, u64)>);
+type ClientRow = (NodeId, u64, Option<(String, u64, u64)>);
 
 /// The kind and the name of a group.
 type GroupName = (String, String);
 
 /// A backup, as `AdminClient.backup` returns it.
-type BackupOf = (u64, u64, u32, usize, Vec<GroupName>);
+type BackupRow = (u64, u64, u32, usize, Vec<GroupName>);
 
 /// How often a waiting call checks for signals.
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -56,9 +57,9 @@ const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub struct AdminClient {
     address: String,
     cluster: String,
-    tls: Option<Files>,
+    tls: Option<TlsFiles>,
     /// Whether `give_up` was called: pending and later calls fail.
-    is_given_up: Arc<AtomicBool>,
+    is_cancelled: Arc<AtomicBool>,
 }
 
 #[pymethods]
@@ -66,30 +67,30 @@ impl AdminClient {
     #[new]
     #[pyo3(signature = (address: "str", *, cluster: "str", tls=None))]
     fn new(address: String, cluster: String, tls: Option<&Bound<'_, PyAny>>) -> PyResult<Self> {
-        Ok(Self { address, cluster, tls: tls.map(tls_files).transpose()?, is_given_up: Arc::default() })
+        Ok(Self { address, cluster, tls: tls.map(tls_files).transpose()?, is_cancelled: Arc::default() })
     }
 
     /// End the pending calls of all threads within a moment. Each raises `AdminError`.
     fn give_up(&self) {
-        self.is_given_up.store(true, Ordering::Relaxed);
+        self.is_cancelled.store(true, Ordering::Relaxed);
     }
 
     /// Return the node's status under the names of `aioraft.Status`' fields, and "cluster", "address", "version" and
     /// "trouble".
     #[pyo3(signature = (timeout: "float"))]
-    fn status<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<Figures<'py>> {
-        match self.call(py, AdminAsk::Status(()), timeout)? {
-            Answer::Status(status) => Ok(Figures(status_to_dict(py, *status)?)),
-            _ => Err(wrong_answer()),
+    fn status<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<AnyDict<'py>> {
+        match self.call(py, AdminOperation::Status(()), timeout)? {
+            Answer::Status(status) => Ok(AnyDict(status_to_dict(py, *status)?)),
+            _ => Err(wrong_answer_error()),
         }
     }
 
     /// Return the cluster's members as the node knows them, under "leader", "incarnation" and "members".
     #[pyo3(signature = (timeout: "float"))]
-    fn members<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<Figures<'py>> {
-        match self.call(py, AdminAsk::Members(()), timeout)? {
-            Answer::Members(members) => Ok(Figures(members_to_dict(py, members)?)),
-            _ => Err(wrong_answer()),
+    fn members<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<AnyDict<'py>> {
+        match self.call(py, AdminOperation::Members(()), timeout)? {
+            Answer::Members(members) => Ok(AnyDict(members_to_dict(py, members)?)),
+            _ => Err(wrong_answer_error()),
         }
     }
 
@@ -97,9 +98,9 @@ impl AdminClient {
     /// group's kind and name; None means the cluster's own log.
     #[pyo3(signature = (timeout: "float", group: "tuple[str, str] | None" = None))]
     fn snapshot(&self, py: Python<'_>, timeout: f64, group: Option<GroupName>) -> PyResult<u64> {
-        match self.call(py, in_group(group, GroupAsk::Snapshot(())), timeout)? {
+        match self.call(py, request_for_group(group, GroupOperation::Snapshot(())), timeout)? {
             Answer::Snapshot(index) => Ok(index),
-            _ => Err(wrong_answer()),
+            _ => Err(wrong_answer_error()),
         }
     }
 
@@ -118,19 +119,19 @@ impl AdminClient {
         groups: bool,
         timeout: f64,
         group: Option<GroupName>,
-    ) -> PyResult<BackupOf> {
+    ) -> PyResult<BackupRow> {
         let scope = match (groups, stale, group) {
             (true, true, _) => Scope::Stale,
             (true, false, _) => Scope::All,
             (false, _, Some((kind, name))) => Scope::Group(kind, name),
             (false, _, None) => Scope::FirstGroup,
         };
-        let call = self.to_call(AdminAsk::Backup(stale), timeout)?;
-        let downloaded = self.wait(py, move |given_up| match call.download(&file, scope, given_up) {
+        let call = self.prepare_call(AdminOperation::Backup(stale), timeout)?;
+        let downloaded = self.run_on_thread(py, move |cancelled| match call.download(&file, scope, cancelled) {
             Err(DownloadError::Call(error)) => Err(error),
             downloaded => Ok(downloaded),
         })?;
-        let Downloaded { index, written: Written { bytes, checksum }, groups, groups_without_copy } =
+        let Downloaded { index, written: BackupSummary { bytes, checksum }, groups, groups_without_copy } =
             downloaded.map_err(|error| PyOSError::new_err(error.to_string()))?;
         Ok((index, bytes, checksum, groups, groups_without_copy))
     }
@@ -145,9 +146,9 @@ impl AdminClient {
         timeout: f64,
         group: Option<GroupName>,
     ) -> PyResult<NodeId> {
-        match self.call(py, in_group(group, GroupAsk::TransferLeader(to.unwrap_or(0))), timeout)? {
-            Answer::Leads(leader) => Ok(leader),
-            _ => Err(wrong_answer()),
+        match self.call(py, request_for_group(group, GroupOperation::TransferLeader(to.unwrap_or(0))), timeout)? {
+            Answer::LeaderTransferred(leader) => Ok(leader),
+            _ => Err(wrong_answer_error()),
         }
     }
 
@@ -162,12 +163,12 @@ impl AdminClient {
         timeout: f64,
         group: Option<GroupName>,
     ) -> PyResult<(Vec<LockRow>, bool)> {
-        match self.call(py, in_group(group, GroupAsk::Locks(Wanted { most, name })), timeout)? {
+        match self.call(py, request_for_group(group, GroupOperation::Locks(ListLocks { most, name })), timeout)? {
             Answer::Locks(locks) => {
                 let (now_ns, is_cut) = (locks.now_ns, locks.is_cut);
                 Ok((locks::rows(locks.held(), now_ns), is_cut))
             }
-            _ => Err(wrong_answer()),
+            _ => Err(wrong_answer_error()),
         }
     }
 
@@ -177,17 +178,17 @@ impl AdminClient {
     /// node).
     #[pyo3(signature = (kind: "str", name: "str", timeout: "float"))]
     fn groups(&self, py: Python<'_>, kind: String, name: String, timeout: f64) -> PyResult<Vec<GroupRow>> {
-        let call = self.to_call(AdminAsk::Groups(ListGroups::default()), timeout)?;
+        let call = self.prepare_call(AdminOperation::Groups(ListGroups::default()), timeout)?;
         let filter = Filter { kind, name };
-        self.wait(py, move |given_up| call.list_groups(&filter, given_up)).map(group_rows::rows)
+        self.run_on_thread(py, move |cancelled| call.list_groups(&filter, cancelled)).map(group_rows::rows)
     }
 
     /// Return the cluster's clients, and whether there are more. Each client is (session id, nanoseconds since a node
     /// last reported it as connected, its connection to this node or None). The connection is (address, nanoseconds
     /// since it connected, nanoseconds since its last call).
     #[pyo3(signature = (timeout: "float"))]
-    fn clients(&self, py: Python<'_>, timeout: f64) -> PyResult<(Vec<ClientOf>, bool)> {
-        match self.call(py, AdminAsk::Clients(()), timeout)? {
+    fn clients(&self, py: Python<'_>, timeout: f64) -> PyResult<(Vec<ClientRow>, bool)> {
+        match self.call(py, AdminOperation::Clients(()), timeout)? {
             Answer::Clients(ClientList { clients, is_cut }) => {
                 let row = |ListedClient { session, silent_ns, connection }| {
                     let connection = connection
@@ -196,7 +197,7 @@ impl AdminClient {
                 };
                 Ok((clients.into_iter().map(row).collect(), is_cut))
             }
-            _ => Err(wrong_answer()),
+            _ => Err(wrong_answer_error()),
         }
     }
 
@@ -214,9 +215,13 @@ impl AdminClient {
         timeout: f64,
         group: Option<GroupName>,
     ) -> PyResult<()> {
-        match self.call(py, in_group(group, GroupAsk::Release(Release { name, token, with_others })), timeout)? {
+        match self.call(
+            py,
+            request_for_group(group, GroupOperation::Release(Release { name, token, with_others })),
+            timeout,
+        )? {
             Answer::Released(()) => Ok(()),
-            _ => Err(wrong_answer()),
+            _ => Err(wrong_answer_error()),
         }
     }
 
@@ -233,9 +238,9 @@ impl AdminClient {
         timeout: f64,
     ) -> PyResult<(NodeId, BTreeMap<NodeId, String>)> {
         let join = Join { name, identity: identity.to_be_bytes().to_vec(), address, metadata };
-        match self.call(py, AdminAsk::Join(join), timeout)? {
+        match self.call(py, AdminOperation::Join(join), timeout)? {
             Answer::Joined(Joined { id, members }) => Ok((id, members)),
-            _ => Err(wrong_answer()),
+            _ => Err(wrong_answer_error()),
         }
     }
 
@@ -251,22 +256,22 @@ impl AdminClient {
         timeout: f64,
         force: bool,
     ) -> PyResult<(u64, Vec<NodeId>)> {
-        let changes = changes::read(changes)?;
+        let changes = changes::from_rows(changes)?;
         let encoded = encode_changes(&changes, !force);
-        match self.call(py, AdminAsk::Change(messages::MemberChanges { encoded }), timeout)? {
+        match self.call(py, AdminOperation::Change(messages::MemberChanges { encoded }), timeout)? {
             Answer::Changed(Changed { index, ids }) => Ok((index, ids)),
-            _ => Err(wrong_answer()),
+            _ => Err(wrong_answer_error()),
         }
     }
 }
 
 impl AdminClient {
-    fn call(&self, py: Python<'_>, ask: AdminAsk, timeout: f64) -> PyResult<Answer> {
-        let call = self.to_call(ask, timeout)?;
-        self.wait(py, move |given_up| call.run(given_up))
+    fn call(&self, py: Python<'_>, ask: AdminOperation, timeout: f64) -> PyResult<Answer> {
+        let call = self.prepare_call(ask, timeout)?;
+        self.run_on_thread(py, move |cancelled| call.run(cancelled))
     }
 
-    fn to_call(&self, ask: AdminAsk, timeout: f64) -> PyResult<ToolCall> {
+    fn prepare_call(&self, ask: AdminOperation, timeout: f64) -> PyResult<ToolCall> {
         let timeout = duration(timeout).filter(|timeout| !timeout.is_zero()).ok_or_else(|| {
             PyValueError::new_err(format!("timeout = {timeout}: it must be a number of seconds above 0"))
         })?;
@@ -277,17 +282,17 @@ impl AdminClient {
     }
 
     /// Waits for `work`, which runs on a thread of its own, because a name lookup and a connect cannot be interrupted.
-    /// If the call is given up, that thread ends by itself later.
-    fn wait<T: Send + 'static>(
+    /// If the call is cancelled, that thread ends by itself later.
+    fn run_on_thread<T: Send + 'static>(
         &self,
         py: Python<'_>,
         work: impl FnOnce(&AtomicBool) -> Result<T, CallError> + Send + 'static,
     ) -> PyResult<T> {
-        let given_up = Arc::clone(&self.is_given_up);
+        let cancelled = Arc::clone(&self.is_cancelled);
         let (sender, mut receiver) = sync_channel(1);
         let thread = std::thread::Builder::new().name("aioraft-admin".into()).spawn(move || {
-            // This fails if the call was given up.
-            let _ = sender.send(work(&given_up));
+            // This fails if the call was cancelled.
+            let _ = sender.send(work(&cancelled));
         });
         thread.map_err(|error| PyOSError::new_err(format!("no thread can be started to ask the node: {error}")))?;
         loop {
@@ -295,7 +300,7 @@ impl AdminClient {
             match py.detach(move || waiting.recv_timeout(SIGNAL_CHECK_INTERVAL)) {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(error)) => return Err(to_exception(error)),
-                Err(RecvTimeoutError::Timeout) if self.is_given_up.load(Ordering::Relaxed) => {
+                Err(RecvTimeoutError::Timeout) if self.is_cancelled.load(Ordering::Relaxed) => {
                     return Err(AdminError::new_err(("the call was given up", "lost")));
                 }
                 Err(RecvTimeoutError::Timeout) => py.check_signals().inspect_err(|_| self.give_up())?,
@@ -307,18 +312,18 @@ impl AdminClient {
     }
 }
 
-/// The request for a group, or for the cluster's own log.
-fn in_group(group: Option<GroupName>, ask: GroupAsk) -> AdminAsk {
+/// Addresses `ask` to `group`, or to the first group (the cluster's own log) if that is `None`.
+fn request_for_group(group: Option<GroupName>, ask: GroupOperation) -> AdminOperation {
     match (group, ask) {
-        (Some((kind, name)), ask) => AdminAsk::InGroup(InGroup { kind, name, ask: Some(ask) }),
-        (None, GroupAsk::Locks(wanted)) => AdminAsk::Locks(wanted),
-        (None, GroupAsk::Release(release)) => AdminAsk::Release(release),
-        (None, GroupAsk::TransferLeader(to)) => AdminAsk::TransferLeader(to),
-        (None, GroupAsk::Snapshot(())) => AdminAsk::Snapshot(()),
+        (Some((kind, name)), ask) => AdminOperation::InGroup(InGroup { kind, name, ask: Some(ask) }),
+        (None, GroupOperation::Locks(wanted)) => AdminOperation::Locks(wanted),
+        (None, GroupOperation::Release(release)) => AdminOperation::Release(release),
+        (None, GroupOperation::TransferLeader(to)) => AdminOperation::TransferLeader(to),
+        (None, GroupOperation::Snapshot(())) => AdminOperation::Snapshot(()),
     }
 }
 
-fn wrong_answer() -> PyErr {
+fn wrong_answer_error() -> PyErr {
     AdminError::new_err((
         "the node's answer does not match the request, which may have been carried out: check that before you repeat it",
         "unknown",
@@ -329,7 +334,7 @@ fn to_exception(error: CallError) -> PyErr {
     let message = error.to_string();
     match error {
         CallError::Unreachable(_) => AdminError::new_err((message, "unreachable")),
-        CallError::TurnedAway(_) => AdminError::new_err((message, "turned-away")),
+        CallError::Refused(_) => AdminError::new_err((message, "turned-away")),
         CallError::Lost(_) => AdminError::new_err((message, "lost")),
         CallError::Problem(problem) => {
             let kind = match problem.kind() {
@@ -342,19 +347,19 @@ fn to_exception(error: CallError) -> PyErr {
                 ProblemKind::Forming => "forming",
             };
             let Problem { leader, leader_address, .. } = problem;
-            AdminError::new_err((message, kind, known(leader), known(leader).map(|_| leader_address)))
+            AdminError::new_err((message, kind, optional_id(leader), optional_id(leader).map(|_| leader_address)))
         }
     }
 }
 
 /// The id, or `None` for 0.
-fn known(id: NodeId) -> Option<NodeId> {
+fn optional_id(id: NodeId) -> Option<NodeId> {
     Some(id).filter(|id| *id != 0)
 }
 
 /// The status as a dict, with the names of its fields as keys.
 fn status_to_dict(py: Python<'_>, status: Status) -> PyResult<Bound<'_, PyDict>> {
-    let leader = known(status.leader);
+    let leader = optional_id(status.leader);
     let dict = status.into_pyobject(py)?;
     dict.set_item("leader", leader)?;
     dict.del_item("lists_locks")?; // for clients only
@@ -369,7 +374,7 @@ fn members_to_dict(py: Python<'_>, members: MemberList) -> PyResult<Bound<'_, Py
         Ok(dict)
     };
     let dict = PyDict::new(py);
-    dict.set_item("leader", known(members.leader))?;
+    dict.set_item("leader", optional_id(members.leader))?;
     dict.set_item("incarnation", members.incarnation)?;
     dict.set_item("members", members.members.into_iter().map(to_dict).collect::<PyResult<Vec<_>>>()?)?;
     Ok(dict)

@@ -44,7 +44,7 @@ impl CallQueue {
     }
 
     fn __traverse__(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
-        // Threads hold the lock only together with the GIL, which the collector has now.
+        // The lock is free: a thread holds it only while it holds the GIL, and the garbage collector has the GIL now.
         self.calls.try_lock().map_or(Ok(()), |calls| calls.iter().try_for_each(|call| visit.call(call)))
     }
 

@@ -12,7 +12,7 @@ pub enum CallOutcome {
     /// The proposal was applied, and `apply` raised.
     Raised,
     /// The proposal was applied, but without a result on this node, so its latency is unknown.
-    Overtaken,
+    AppliedWithoutResult,
     /// The proposal is certainly not committed.
     Refused,
     /// It is unknown whether the proposal is or will be applied.
@@ -21,9 +21,9 @@ pub enum CallOutcome {
 
 impl CallOutcome {
     /// The outcome of a failed call.
-    pub fn of(failure: &Failure) -> Self {
+    pub fn of_failure(failure: &Failure) -> Self {
         match failure {
-            Failure::AppliedWithoutResult { .. } => Self::Overtaken,
+            Failure::AppliedWithoutResult { .. } => Self::AppliedWithoutResult,
             Failure::TimedOutUnsent { .. }
             | Failure::Refused { .. }
             | Failure::TooLong { .. }
@@ -66,20 +66,20 @@ pub struct CallStats {
 
 impl CallStats {
     /// Counts a call that ended at `now_ns`.
-    pub fn ended(&mut self, waiter: &Waiter, outcome: CallOutcome, now_ns: u64) {
+    pub fn record_call(&mut self, waiter: &Waiter, outcome: CallOutcome, now_ns: u64) {
         match waiter {
             Waiter::Call(_, Call::Proposal(sent)) | Waiter::Item { sent, .. } => {
-                self.proposed(sent.begun_ns, outcome, now_ns);
+                self.record_proposal(sent.begun_ns, outcome, now_ns);
             }
             Waiter::Call(_, Call::Query(begun_ns) | Call::Barrier(_, begun_ns)) => {
-                self.read(*begun_ns, outcome, now_ns);
+                self.record_read(*begun_ns, outcome, now_ns);
             }
             _ => {}
         }
     }
 
     /// Counts a read that began at `begun_ns` and ended at `now_ns`.
-    pub fn read(&mut self, begun_ns: u64, outcome: CallOutcome, now_ns: u64) {
+    pub fn record_read(&mut self, begun_ns: u64, outcome: CallOutcome, now_ns: u64) {
         if matches!(outcome, CallOutcome::Done | CallOutcome::Raised) {
             self.answered += 1;
             self.read_latency.observe(now_ns.saturating_sub(begun_ns));
@@ -89,21 +89,21 @@ impl CallStats {
     }
 
     /// Counts that a limit was reached.
-    pub fn reached(&mut self, limit: Limit) {
+    pub fn record_limit(&mut self, limit: Limit) {
         if let Some(count) = self.refusals.get_mut(limit as usize) {
             *count += 1;
         }
     }
 
-    /// Records how long a drain held the loop.
-    pub fn drained(&mut self, took_ns: u64) {
+    /// Records how long one slice of [`super::drain`] blocked the event loop.
+    pub fn record_drain(&mut self, took_ns: u64) {
         self.drain.observe(took_ns);
         self.longest_drain_ns = self.longest_drain_ns.max(took_ns);
     }
 
-    fn proposed(&mut self, begun_ns: u64, outcome: CallOutcome, now_ns: u64) {
+    fn record_proposal(&mut self, begun_ns: u64, outcome: CallOutcome, now_ns: u64) {
         let count = match outcome {
-            CallOutcome::Done | CallOutcome::Overtaken => &mut self.applied,
+            CallOutcome::Done | CallOutcome::AppliedWithoutResult => &mut self.applied,
             CallOutcome::Raised => &mut self.failed,
             CallOutcome::Refused => &mut self.refused,
             CallOutcome::Unknown => &mut self.unknown,

@@ -22,7 +22,7 @@ pub enum Waiter {
     Call(Future, Call),
     /// One of several proposals that share a future.
     Item {
-        /// The list with the shared future.
+        /// The token of the [`ProposalList`] that has the shared future.
         list: Token,
         /// The proposal's position in the list.
         position: usize,
@@ -39,7 +39,7 @@ pub enum Call {
     /// for the application.
     Barrier(Option<u64>, u64),
     /// A read of applied entries, of the holders of locks, or of the list of groups.
-    Range,
+    Read,
     /// A client's query to the application of the node that serves it, with the time at which it began.
     Query(u64),
     /// A call about locks, timers or groups. After the driver's answer it may have to wait for the application.
@@ -66,10 +66,10 @@ impl Waiter {
 pub struct ProposalList {
     /// Resolved when all proposals have ended.
     pub future: Future,
-    /// A result or an exception for each.
+    /// The result or the exception of each proposal; `None` while it is pending.
     pub results: Vec<Option<Py<PyAny>>>,
     /// How many of the proposals have not ended.
-    pub left: usize,
+    pub remaining: usize,
 }
 
 /// The pending calls.
@@ -79,14 +79,14 @@ pub struct PendingCalls {
     pub waiters: Slab<Waiter>,
     /// Calls of `propose_many`, by token.
     pub lists: Slab<ProposalList>,
-    /// Pending proposals.
+    /// The number of pending proposals.
     pub pending: usize,
     /// The bytes of the pending proposals.
     pub pending_bytes: usize,
 }
 
 impl PendingCalls {
-    /// Adds a pending proposal of `bytes`.
+    /// Adds a pending proposal whose payload has this many `bytes`, and returns its token.
     pub fn add_proposal(&mut self, waiter: Waiter, bytes: usize) -> Token {
         self.pending += 1;
         self.pending_bytes += bytes;
@@ -120,8 +120,8 @@ impl PendingCalls {
         if self.pending >= max_pending_proposals || self.pending_bytes >= max_pending_bytes {
             return 0;
         }
-        let usual = self.pending_bytes.checked_div(self.pending).unwrap_or(0).max(1);
-        let by_bytes = (max_pending_bytes - self.pending_bytes).div_ceil(usual);
+        let average_bytes = self.pending_bytes.checked_div(self.pending).unwrap_or(0).max(1);
+        let by_bytes = (max_pending_bytes - self.pending_bytes).div_ceil(average_bytes);
         by_bytes.min(max_pending_proposals - self.pending)
     }
 }

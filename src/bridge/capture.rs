@@ -10,7 +10,7 @@ use pyo3::types::PyBytes;
 use super::owner::{ForeignThread, Owner};
 use crate::port::capture;
 use crate::python::hints::Chunk;
-use crate::storage::snapshot::Form;
+use crate::storage::snapshot::SnapshotForm;
 
 /// Chunks up to this size are copied. Larger ones remain Python objects. That must be rare: a thread that releases
 /// such an object without the GIL briefly takes a lock of PyO3, and after a fork at that moment the lock would stay
@@ -67,7 +67,7 @@ impl Capture {
     /// single value. Call this once, before the first chunk.
     #[pyo3(signature = (*, chunked: "bool"))]
     fn open(&self, chunked: bool) {
-        self.inner.open(if chunked { Form::Chunks } else { Form::Bytes });
+        self.inner.open(if chunked { SnapshotForm::Chunks } else { SnapshotForm::Bytes });
     }
 
     /// Write a chunk. A large one is kept alive and not copied. Never blocks. Returns False if there is no room for
@@ -84,7 +84,7 @@ impl Capture {
 
     /// Block until there is room, without the GIL. Do not call this on the event loop's thread.
     fn wait_room(&self, py: Python<'_>) {
-        py.detach(|| self.inner.wait_room());
+        py.detach(|| self.inner.wait_for_room());
     }
 
     /// End the snapshot after the last chunk.

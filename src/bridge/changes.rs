@@ -10,7 +10,7 @@ use crate::engine::NodeId;
 pub type ChangeRow = (String, NodeId, String, Option<Metadata>);
 
 /// Converts the changes. Raises ValueError for an unknown action.
-pub fn read(changes: Vec<ChangeRow>) -> PyResult<Vec<Change>> {
+pub fn from_rows(changes: Vec<ChangeRow>) -> PyResult<Vec<Change>> {
     let changes = changes.into_iter().map(|(action, id, address, metadata)| match action.as_str() {
         "add" => {
             let metadata = metadata.unwrap_or_default();

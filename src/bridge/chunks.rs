@@ -13,9 +13,9 @@ type Reader = Box<dyn Iterator<Item = Result<Vec<u8>, StorageError>> + Send>;
 /// An iterator over the chunks of a snapshot. It reads each chunk from the file when it is needed. Private: see
 /// `aioraft._snapshots`.
 #[pyclass(frozen, module = "aioraft._core")]
-pub struct Chunks(Mutex<Reading>);
+pub struct Chunks(Mutex<ReadState>);
 
-enum Reading {
+enum ReadState {
     Open(Reader),
     /// The file could not be read, for this reason.
     Failed(String),
@@ -26,26 +26,26 @@ enum Reading {
 impl Chunks {
     /// Reads from `reader`.
     pub fn new(reader: Reader) -> Self {
-        Self(Mutex::new(Reading::Open(reader)))
+        Self(Mutex::new(ReadState::Open(reader)))
     }
 
     /// Closes the file. Returns the error if it could not be read.
     pub fn close(&self) -> Option<String> {
-        match std::mem::replace(&mut *self.0.lock(), Reading::Closed) {
-            Reading::Failed(reason) => Some(reason),
-            Reading::Open(_) | Reading::Closed => None,
+        match std::mem::replace(&mut *self.0.lock(), ReadState::Closed) {
+            ReadState::Failed(reason) => Some(reason),
+            ReadState::Open(_) | ReadState::Closed => None,
         }
     }
 
     fn read(&self) -> PyResult<Option<Vec<u8>>> {
-        let mut reading = self.0.lock();
-        match &mut *reading {
-            Reading::Open(reader) => match reader.next().transpose() {
+        let mut state = self.0.lock();
+        match &mut *state {
+            ReadState::Open(reader) => match reader.next().transpose() {
                 Ok(chunk) => return Ok(chunk),
-                Err(error) => *reading = Reading::Failed(error.to_string()),
+                Err(error) => *state = ReadState::Failed(error.to_string()),
             },
-            Reading::Failed(_) => {}
-            Reading::Closed => {
+            ReadState::Failed(_) => {}
+            ReadState::Closed => {
                 return Err(PyValueError::new_err(
                     "restore has returned, so its chunks are closed: read all of them inside restore",
                 ))

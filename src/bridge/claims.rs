@@ -10,7 +10,7 @@ use super::errors::LockLostError;
 use super::settings::duration;
 use crate::engine::command::{Command, CommandKind};
 use crate::port::{
-    ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request, Token, Until, CLAIM_TEXT_BYTES_MAX, URGENT_TOKEN,
+    ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request, Token, WatchUntil, CLAIM_TEXT_BYTES_MAX, URGENT_TOKEN,
 };
 use crate::python::hints::{FutureOf, Nothing};
 
@@ -78,13 +78,13 @@ impl Claims {
     /// the claim has ended.
     #[pyo3(signature = (claim: "int"))]
     fn wait_granted<'py>(&self, py: Python<'py>, claim: ClaimId) -> PyResult<FutureOf<'py, u64>> {
-        self.watch(py, |token| Request::WatchClaim { token, claim, until: Until::Holds })
+        self.watch(py, |token| Request::WatchClaim { token, claim, until: WatchUntil::Holds })
     }
 
     /// Wait until `claim` has expired or was released. The future then fails with `LockLostError`; it never resolves.
     #[pyo3(signature = (claim: "int"))]
     fn wait_lost<'py>(&self, py: Python<'py>, claim: ClaimId) -> PyResult<FutureOf<'py, Nothing>> {
-        self.watch(py, |token| Request::WatchClaim { token, claim, until: Until::Gone })
+        self.watch(py, |token| Request::WatchClaim { token, claim, until: WatchUntil::Ended })
     }
 
     /// End `claim`, whether it holds the name or waits. Does nothing if it has ended.
@@ -96,7 +96,7 @@ impl Claims {
     /// Renew all claims of this node. The future resolves before all others that are ready, and does not wait for the
     /// state machine. So locks are renewed even if many entries wait to be applied.
     fn renew<'py>(&self, py: Python<'py>) -> PyResult<FutureOf<'py, Nothing>> {
-        self.propose_with(py, &CoordinationAction::Renew, URGENT_TOKEN)
+        self.propose_with_urgency(py, &CoordinationAction::Renew, URGENT_TOKEN)
     }
 
     /// Keep a client's locks after it has closed, as if it were killed, because work under them goes on. Without this
@@ -155,16 +155,16 @@ impl Claims {
 
 impl Claims {
     fn propose<'py, T>(&self, py: Python<'py>, action: &CoordinationAction) -> PyResult<FutureOf<'py, T>> {
-        self.propose_with(py, action, 0)
+        self.propose_with_urgency(py, action, 0)
     }
 
-    fn propose_with<'py, T>(
+    fn propose_with_urgency<'py, T>(
         &self,
         py: Python<'py>,
         action: &CoordinationAction,
         urgency: Token,
     ) -> PyResult<FutureOf<'py, T>> {
-        self.core.get().decide(py, Command::of(CommandKind::Coordination, &action.encode()), urgency)
+        self.core.get().propose_coordination(py, Command::of(CommandKind::Coordination, &action.encode()), urgency)
     }
 
     fn watch<'py, T>(&self, py: Python<'py>, request: impl FnOnce(Token) -> Request) -> PyResult<FutureOf<'py, T>> {
@@ -175,9 +175,9 @@ impl Claims {
 }
 
 impl Core {
-    /// Proposes a command about locks, timers or groups. Its future resolves with the cluster's answer. `urgency` is 0 or
-    /// [`URGENT_TOKEN`].
-    pub(super) fn decide<'py, T>(
+    /// Proposes a command about locks, timers or groups. Its future resolves with the cluster's answer. `urgency` is 0
+    /// or [`URGENT_TOKEN`].
+    pub(super) fn propose_coordination<'py, T>(
         &self,
         py: Python<'py>,
         command: Command,
@@ -196,7 +196,7 @@ pub fn to_python(py: Python<'_>, answer: ClaimAnswer) -> PyResult<Bound<'_, PyAn
         ClaimAnswer::Done => Ok(py.None().into_bound(py)),
         ClaimAnswer::Holds(token) => Ok(token.into_pyobject(py)?.into_any()),
         ClaimAnswer::Waits => Ok(0_u64.into_pyobject(py)?.into_any()),
-        ClaimAnswer::Lapsed => Err(LockLostError::new_err(
+        ClaimAnswer::NotHeld => Err(LockLostError::new_err(
             "the lock is lost: this node did not renew it in time, because its event loop was blocked or it knew no leader; \
              acquire the lock again",
         )),

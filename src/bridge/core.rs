@@ -29,20 +29,20 @@ use super::logging::{LogQueue, Logs, RaftDrain, Subscriber};
 use super::loop_waker::{LoopWaker, LoopWakerHandle};
 use super::machine::Machine;
 use super::metrics;
-use super::outbox::Next;
+use super::outbox::OutboxAction;
 use super::owner::{self, ForeignThread, Owner};
 use super::payload::Prefix;
 use super::settings::{duration, Settings};
-use super::start::{start, Joins, NodeOptions, Start};
+use super::start::{start, JoinOptions, NodeOptions, Start};
 use super::state::{CursorResult, CursorWaiter, State};
 use super::{drain, payload, status};
-use crate::client::{self, Address, Dialling};
+use crate::client::{self, Address, ClientDialer};
 use crate::engine::command::{Command, CommandKind};
 use crate::ids::GroupId;
 use crate::measures::Limit;
 use crate::port::{now_ns, Fatal, Port, Proposal, Request, Status, Token, Wake};
 use crate::python::exit::PythonCall;
-use crate::python::hints::{AwaitableOf, Data, EventLoop, Figures, FutureOf, Items, Nothing};
+use crate::python::hints::{AnyDict, AwaitableOf, Data, EventLoop, FutureOf, Items, Nothing};
 use crate::python::logging::Loggers;
 
 /// A node or a client of a cluster. Private: use `aioraft.Node`.
@@ -66,8 +66,8 @@ use crate::python::logging::Loggers;
 pub struct Core {
     pub(super) owner: Owner,
     pub(super) identity: CoreIdentity,
-    /// Only for a client of a group: the node or client on whose driver thread it runs, and this `Core`'s number in
-    /// that host's `groups`.
+    /// Set only for a client of a group. The first value is the node or client whose driver thread this client shares.
+    /// The second is this `Core`'s number in the `groups` of that node or client.
     host: Option<(Py<Self>, u64)>,
     /// The other groups of this node.
     pub(super) groups: GroupCores,
@@ -79,7 +79,7 @@ pub struct Core {
     pub(super) port: OnceLock<Port>,
     /// The context in which `apply` runs: a copy of the one in which the node was started.
     pub(super) context: OnceLock<Py<PyAny>>,
-    pub(super) inside: Inside,
+    pub(super) callbacks: ActiveCallbacks,
     pub(super) state: Mutex<State>,
 }
 
@@ -95,15 +95,15 @@ pub(super) struct CoreIdentity {
 
 /// Which of a `Core`'s callbacks are running. Python code in them may call the `Core` again.
 #[derive(Default)]
-pub(super) struct Inside {
+pub(super) struct ActiveCallbacks {
     pub is_draining: AtomicBool,
     is_applying: AtomicBool,
 }
 
 /// Marks that `apply` is running, until this guard is dropped.
-pub(super) struct InsideApply<'a>(&'a AtomicBool);
+pub(super) struct ApplyGuard<'a>(&'a AtomicBool);
 
-impl Drop for InsideApply<'_> {
+impl Drop for ApplyGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
@@ -142,8 +142,15 @@ impl Core {
         own_socket: bool,
     ) -> PyResult<Self> {
         let waker = Arc::new(LoopWaker::new()?);
-        let mut core =
-            Self::idle(&r#loop.0, Settings::read(config)?.into(), node_id, state_machine, batch, snapshots, waker)?;
+        let mut core = Self::new_unstarted(
+            &r#loop.0,
+            Settings::read(config)?.into(),
+            node_id,
+            state_machine,
+            batch,
+            snapshots,
+            waker,
+        )?;
         let options = NodeOptions {
             id: node_id,
             members,
@@ -159,7 +166,7 @@ impl Core {
             logger: slog::Logger::root(RaftDrain(Arc::clone(&core.logs.queue)), slog::o!()),
             dispatch: tracing::Dispatch::new(Subscriber(Arc::clone(&core.logs.queue))),
             metadata,
-            joins: joins.map(|(name, identity)| Joins { name, identity }),
+            joins: joins.map(|(name, identity)| JoinOptions { name, identity }),
             faults: faults.map(|faults| faults.0.clone()),
         };
         if let Some(dir) = &options.data_dir {
@@ -197,8 +204,15 @@ impl Core {
             None => LoopWaker::new()?,
             Some((host, number)) => host.get().waker_of_group(*number),
         };
-        let mut core =
-            Self::idle(&r#loop.0, Settings::read(config)?.into(), 0, state_machine, false, false, Arc::new(waker))?;
+        let mut core = Self::new_unstarted(
+            &r#loop.0,
+            Settings::read(config)?.into(),
+            0,
+            state_machine,
+            false,
+            false,
+            Arc::new(waker),
+        )?;
         core.identity.is_client = true;
         if let Some((host, _)) = &host {
             core.logs.queue = Arc::clone(&host.get().logs.queue);
@@ -214,9 +228,9 @@ impl Core {
         let tuning = &core.settings.tuning;
         let options = client::ClientOptions {
             addresses: addresses.into_iter().map(address).collect(),
-            dialling: Dialling {
-                sends_mark: tuning.release_locks_on_exit,
-                ..Dialling::to(cluster, tuning.tls.clone())
+            dialling: ClientDialer {
+                sends_process_mark: tuning.release_locks_on_exit,
+                ..ClientDialer::new(cluster, tuning.tls.clone())
             },
             session_ttl,
             max_unapplied_bytes: tuning.max_unapplied_bytes,
@@ -228,7 +242,7 @@ impl Core {
             Some((host, group, name)) => {
                 core.identity.group_name = Some(name);
                 let options = client::ClientOptions { group: Some(group), ..options };
-                Start::Beside(Box::new(options), Arc::clone(&host.get().running(r#loop.0.py())?.inbox))
+                Start::SharedThreadClient(Box::new(options), Arc::clone(&host.get().running_port(r#loop.0.py())?.inbox))
             }
         });
         Ok(core)
@@ -243,7 +257,7 @@ impl Core {
         let future = this.futures.create(py)?;
         let options = this.state.lock().lifecycle.options.take();
         let Some(options) = options else {
-            this.admit(py)?;
+            this.check_running(py)?;
             return Err(RaftError::new_err("the node has been started already: start it once"));
         };
         this.logs.refresh_levels(py);
@@ -256,7 +270,7 @@ impl Core {
             Err(error) => {
                 this.unwatch(py);
                 this.state.lock().lifecycle.phase = Phase::Stopped;
-                return Err(errors::of_start(py, &Fatal::here(error.to_string())));
+                return Err(errors::of_start(py, &Fatal::new(error.to_string())));
             }
         };
         // `options` can be taken only once, so the port was not set before.
@@ -315,18 +329,18 @@ impl Core {
         if self.owner.check() == Err(ForeignThread::Process) {
             self.check_owner()?;
         }
-        let command = self.copy(py, &data.0, Prefix::Kind(CommandKind::Application))?;
-        let times = deadline(timeout)?;
-        let port = self.running(py)?;
-        self.check_time(timeout)?;
+        let command = self.copy_command(py, &data.0, Prefix::Kind(CommandKind::Application))?;
+        let times = now_and_deadline(timeout)?;
+        let port = self.running_port(py)?;
+        self.check_timeout(timeout)?;
         let mut state = self.state.lock();
         if self.room_left(&state) == 0 {
             return Ok(false);
         }
         let proposal = state.calls.propose(call, command, times);
-        let alone = state.outbox.join(proposal);
+        let unbatched = state.outbox.add_to_batch(proposal);
         drop(state);
-        if let Some(proposal) = alone {
+        if let Some(proposal) = unbatched {
             port.inbox.propose(proposal);
         }
         Ok(true)
@@ -345,11 +359,11 @@ impl Core {
         kind: u8,
     ) -> PyResult<FutureOf<'py, Vec<Py<PyAny>>>> {
         self.check_call(py)?;
-        let prefix = Prefix::Kind(payload::kind(kind)?);
-        let copies = items.0.try_iter()?.map(|item| self.copy(py, &item?, prefix));
+        let prefix = Prefix::Kind(payload::parse_kind(kind)?);
+        let copies = items.0.try_iter()?.map(|item| self.copy_command(py, &item?, prefix));
         let commands = copies.collect::<PyResult<Vec<_>>>()?;
-        let (begun_ns, deadline_ns) = deadline(timeout)?;
-        let port = self.running(py)?;
+        let (begun_ns, deadline_ns) = now_and_deadline(timeout)?;
+        let port = self.running_port(py)?;
         if commands.is_empty() {
             return Ok(self.futures.resolved(py, Vec::<Py<PyAny>>::new())?.into());
         }
@@ -360,14 +374,17 @@ impl Core {
         let future = self.futures.create(py)?;
         let mut state = self.state.lock();
         let results = std::iter::repeat_with(|| None).take(commands.len()).collect();
-        let list =
-            state.calls.lists.insert(ProposalList { future: future.clone().unbind(), results, left: commands.len() });
-        let waits = commands.into_iter().enumerate().map(|(position, command)| {
+        let list = state.calls.lists.insert(ProposalList {
+            future: future.clone().unbind(),
+            results,
+            remaining: commands.len(),
+        });
+        let proposals = commands.into_iter().enumerate().map(|(position, command)| {
             let sent = SentProposal { bytes: command.payload().len(), begun_ns };
             let token = state.calls.add_proposal(Waiter::Item { list, position, sent }, sent.bytes);
             Proposal { token, command, deadline_ns }
         });
-        let proposals: Vec<_> = waits.collect();
+        let proposals: Vec<_> = proposals.collect();
         drop(state);
         port.inbox.propose_many(proposals);
         Ok(future.into())
@@ -385,15 +402,15 @@ impl Core {
     /// Check `full` again afterwards.
     fn wait_room<'py>(&self, py: Python<'py>) -> PyResult<FutureOf<'py, Nothing>> {
         self.check_call(py)?;
-        self.running(py)?;
+        self.running_port(py)?;
         let future = self.futures.create(py)?;
         let mut state = self.state.lock();
         if state.room_waiters.is_empty() && self.room_left(&state) > 0 {
             drop(state);
             self.futures.resolve(py, &future, py.None());
         } else {
-            let is_many = state.calls.pending >= self.settings.max_pending_proposals;
-            state.stats.reached(if is_many { Limit::MaxPendingProposals } else { Limit::MaxPendingBytes });
+            let is_count_limit = state.calls.pending >= self.settings.max_pending_proposals;
+            state.stats.record_limit(if is_count_limit { Limit::MaxPendingProposals } else { Limit::MaxPendingBytes });
             state.room_waiters.push_back(future.clone().unbind());
         }
         Ok(future.into())
@@ -403,7 +420,7 @@ impl Core {
     /// resolves with the read index, or fails with `ReadTimeoutError`.
     #[pyo3(signature = (timeout: "float | None"))]
     fn read_barrier<'py>(&self, py: Python<'py>, timeout: Option<f64>) -> PyResult<FutureOf<'py, u64>> {
-        let (port, begun_ns, deadline_ns) = self.port_in_time(py, timeout, errors::no_time_to_read)?;
+        let (port, begun_ns, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_to_read)?;
         self.call(py, Call::Barrier(deadline_ns, begun_ns), |token| {
             port.inbox.request(Request::ReadBarrier { token, deadline_ns });
         })
@@ -422,8 +439,8 @@ impl Core {
         stale: bool,
         timeout: Option<f64>,
     ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
-        let kind = payload::kind(kind)?;
-        let (port, begun_ns, deadline_ns) = self.port_in_time(py, timeout, errors::no_time_to_read)?;
+        let kind = payload::parse_kind(kind)?;
+        let (port, begun_ns, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_to_read)?;
         self.call(py, Call::Query(begun_ns), |token| {
             port.inbox.request(Request::Query { token, kind, is_stale: stale, payload: question, deadline_ns });
         })
@@ -440,7 +457,7 @@ impl Core {
                 "the state machine has no snapshot(), so the log is kept whole: override snapshot() and restore()",
             ));
         }
-        let (port, _, deadline_ns) = self.port_in_time(py, timeout, errors::no_time_for_snapshot)?;
+        let (port, _, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_for_snapshot)?;
         self.call(py, Call::Snapshot, |token| port.inbox.request(Request::Snapshot { token, deadline_ns }))
     }
 
@@ -453,7 +470,7 @@ impl Core {
         to: Option<u64>,
         timeout: Option<f64>,
     ) -> PyResult<FutureOf<'py, u64>> {
-        let (port, _, deadline_ns) = self.port_in_time(py, timeout, errors::no_time_to_transfer)?;
+        let (port, _, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_to_transfer)?;
         self.call(py, Call::Transfer, |token| port.inbox.request(Request::TransferLeader { token, to, deadline_ns }))
     }
 
@@ -472,8 +489,8 @@ impl Core {
         timeout: Option<f64>,
         force: bool,
     ) -> PyResult<FutureOf<'py, (u64, Vec<u64>)>> {
-        let (port, _, deadline_ns) = self.port_in_time(py, timeout, errors::no_time_to_change)?;
-        let changes = changes::read(changes)?;
+        let (port, _, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_to_change)?;
+        let changes = changes::from_rows(changes)?;
         self.call(py, Call::Change, |token| {
             port.inbox.request(Request::Change { token, changes, is_guarded: !force, deadline_ns });
         })
@@ -495,7 +512,7 @@ impl Core {
     fn set_difference(&self, py: Python<'_>, peer: u64, difference: Option<String>) -> PyResult<()> {
         self.check_loop(py)?;
         if let Some(port) = self.port.get() {
-            port.inbox.request(Request::Differs { peer, difference });
+            port.inbox.request(Request::ReportDifference { peer, difference });
         }
         Ok(())
     }
@@ -509,9 +526,9 @@ impl Core {
         if !is_running {
             capture.get().abandon();
         }
-        // This comes before `wake_at_room`, which may wake the loop immediately.
+        // Add the waiter before calling `wake_when_room`, which may wake the loop immediately.
         self.state.lock().capture_room_waiters.push((capture.clone_ref(py), future.clone().unbind()));
-        if !capture.get().inner.wake_at_room(handle) {
+        if !capture.get().inner.wake_when_room(handle) {
             self.resume_captures(py);
         }
         Ok(future.into())
@@ -527,7 +544,7 @@ impl Core {
         max_bytes: u64,
     ) -> PyResult<FutureOf<'py, (Vec<Entry>, u64)>> {
         let port = self.port_for_call(py)?;
-        self.call(py, Call::Range, |token| port.inbox.request(Request::ReadApplied { token, after, max_bytes }))
+        self.call(py, Call::Read, |token| port.inbox.request(Request::ReadApplied { token, after, max_bytes }))
     }
 
     /// The last index that the state machine on this node has applied.
@@ -580,20 +597,20 @@ impl Core {
     /// Return the fields of `aioraft.Status`, as of the driver's last round. Never waits. The role of a node is
     /// "stopped" after it has stopped by itself, and "closed" after it was closed; then it reports no leader and no
     /// connections.
-    fn status<'py>(&self, py: Python<'py>) -> PyResult<Figures<'py>> {
+    fn status<'py>(&self, py: Python<'py>) -> PyResult<AnyDict<'py>> {
         self.check_process()?;
         if self.owner.check().is_ok() {
             self.logs.refresh_levels(py);
         }
         let last_status = self.last_status();
         let state = self.state.lock();
-        let own = status::ApplicationStatus {
+        let application = status::ApplicationStatus {
             python_applied: self.port.get().map_or(0, |port| port.cursor.applied()),
             pending_proposals: state.calls.pending,
             longest_drain_ns: state.stats.longest_drain_ns,
         };
         drop(state);
-        status::to_dict(py, &last_status, &own).map(Figures)
+        status::to_dict(py, &last_status, &application).map(AnyDict)
     }
 
     /// For clients: why no node serves this client now, as a short text; None while one does. Never waits.
@@ -605,24 +622,24 @@ impl Core {
 
     /// Return counters, latencies and queue lengths since the start, in the shape of `aioraft.Metrics`. A histogram is
     /// (bounds, counts, sum) in seconds, a snapshot in transfer (index, transferred bytes, total bytes). Never waits.
-    fn metrics<'py>(&self, py: Python<'py>) -> PyResult<Figures<'py>> {
+    fn metrics<'py>(&self, py: Python<'py>) -> PyResult<AnyDict<'py>> {
         self.check_process()?;
         let last_status = self.last_status();
         let port = self.port.get();
         let state = self.state.lock();
-        let own = metrics::ApplicationMetrics {
+        let application = metrics::ApplicationMetrics {
             calls: state.stats,
             pending: state.calls.pending,
             pending_bytes: state.calls.pending_bytes,
             waiting: state.room_waiters.len(),
             leader_changes: state.leadership.leader_changes(),
-            inbox: port.map_or(0, |port| port.inbox.waiting()),
-            completions: port.map_or(0, |port| port.completions.waiting()) + state.backlog.completions.len(),
+            inbox: port.map_or(0, |port| port.inbox.queue_len()),
+            completions: port.map_or(0, |port| port.completions.queue_len()) + state.backlog.completions.len(),
             applied: port.map_or(0, |port| port.cursor.applied()),
             unapplied_bytes: port.map_or(0, |port| port.completions.unapplied_bytes()),
         };
         drop(state);
-        metrics::to_dict(py, &last_status, &own).map(Figures)
+        metrics::to_dict(py, &last_status, &application).map(AnyDict)
     }
 
     /// List the holders of locks, or of the lock `name`, as this node or a client's host knows them. The future
@@ -631,7 +648,7 @@ impl Core {
     #[pyo3(signature = (most: "int", name: "str | None" = None))]
     fn locks<'py>(&self, py: Python<'py>, most: usize, name: Option<String>) -> PyResult<FutureOf<'py, Vec<LockRow>>> {
         let port = self.port_for_call(py)?;
-        self.call(py, Call::Range, |token| port.inbox.request(Request::Locks { token, most, name }))
+        self.call(py, Call::Read, |token| port.inbox.request(Request::Locks { token, most, name }))
     }
 
     /// Stop the node. A leader first transfers leadership, which takes at most half of `drain`. Pending calls get
@@ -660,19 +677,19 @@ impl Core {
         }
         state.lifecycle.close_waiters.push(future.clone().unbind());
         let is_sooner = state.lifecycle.drain_until.is_none_or(|set| until.is_some_and(|until| until < set));
-        let is_asked =
+        let must_request_close =
             state.lifecycle.phase == Phase::Running || (state.lifecycle.phase == Phase::Closing && is_sooner);
-        if is_asked {
+        if must_request_close {
             state.lifecycle.phase = Phase::Closing;
             state.lifecycle.drain_until = until;
         }
-        let is_new = state.leadership.resign(this.port.get().map_or(0, |port| port.cursor.applied()));
+        let has_leadership_changed = state.leadership.resign(this.port.get().map_or(0, |port| port.cursor.applied()));
         drop(state);
-        if is_new {
+        if has_leadership_changed {
             this.resolve_leadership_waiters(py);
         }
-        if is_asked {
-            this.ask_to_close(drain);
+        if must_request_close {
+            this.request_close(drain);
         }
         Ok(future.into())
     }
@@ -703,11 +720,11 @@ impl Core {
 
     /// Handle the driver's completions. Called by the event loop.
     fn _drain(slf: &Bound<'_, Self>) -> PyResult<()> {
-        let Some(_call) = PythonCall::of_application() else { return Ok(()) };
+        let Some(_call) = PythonCall::begin_unless_exit_waits() else { return Ok(()) };
         slf.get().check_owner()?;
-        let (own, others) = (drain::run(slf), groups::drain(slf));
-        // Reap even after an error, because this may be the event loop's last call of `_drain`.
-        own.and(others).and(Self::reap_if_stopped(slf))
+        let (first_group, other_groups) = (drain::run(slf), groups::drain(slf));
+        // Join the driver's thread even after an error, because this may be the event loop's last call of `_drain`.
+        first_group.and(other_groups).and(Self::reap_if_stopped(slf))
     }
 
     /// Send the batched proposals to the driver. Called by the event loop after the tasks that may add to the batch.
@@ -741,7 +758,7 @@ impl Core {
 
 impl Core {
     /// Creates a `Core` that is not started and has no options for a driver. `node_id` is 0 for a client.
-    pub(super) fn idle(
+    pub(super) fn new_unstarted(
         event_loop: &Bound<'_, PyAny>,
         settings: Arc<Settings>,
         node_id: u64,
@@ -765,7 +782,7 @@ impl Core {
             machine: Machine::new(state_machine, batch)?,
             port: OnceLock::new(),
             context: OnceLock::new(),
-            inside: Inside::default(),
+            callbacks: ActiveCallbacks::default(),
             state: Mutex::default(),
         })
     }
@@ -782,13 +799,13 @@ impl Core {
         let (py, this) = (slf.py(), slf.get());
         this.check_call(py)?;
         let prefix = match key {
-            None => Prefix::Kind(payload::kind(kind)?),
-            Some(key) => Prefix::Key(payload::key(key)?),
+            None => Prefix::Kind(payload::parse_kind(kind)?),
+            Some(key) => Prefix::Key(payload::parse_key(key)?),
         };
-        let command = this.copy(py, &data.0, prefix)?;
-        let times = deadline(timeout)?;
-        let port = this.running(py)?;
-        this.check_time(timeout)?;
+        let command = this.copy_command(py, &data.0, prefix)?;
+        let times = now_and_deadline(timeout)?;
+        let port = this.running_port(py)?;
+        this.check_timeout(timeout)?;
         let future = create(&this.futures, py)?;
         let next = {
             let mut state = this.state.lock();
@@ -796,10 +813,10 @@ impl Core {
             state.outbox.put(proposal)
         };
         match next {
-            Next::Wait => (),
-            Next::Schedule => this.schedule_flush(slf),
-            Next::Send(proposal) => port.inbox.propose(proposal),
-            Next::SendAll(proposals) => port.inbox.propose_many(proposals),
+            OutboxAction::Wait => (),
+            OutboxAction::Schedule => this.schedule_flush(slf),
+            OutboxAction::Send(proposal) => port.inbox.propose(proposal),
+            OutboxAction::SendAll(proposals) => port.inbox.propose_many(proposals),
         }
         Ok(future)
     }
@@ -818,7 +835,7 @@ impl Core {
         }
     }
 
-    /// Checks that this process has created the node.
+    /// Checks that the node was created in this process, and not before a fork.
     fn check_process(&self) -> PyResult<()> {
         match self.owner.check() {
             Err(ForeignThread::Process) => self.check_owner(),
@@ -833,18 +850,18 @@ impl Core {
             Some(port) => port.status.lock().clone(),
             None => Status { id: self.identity.node_id, role: "forming", ..Default::default() },
         };
-        if let Some(role) = self.state.lock().lifecycle.last_role() {
+        if let Some(role) = self.state.lock().lifecycle.final_role() {
             status::clear_connections(&mut last_status, role);
         }
         last_status
     }
 
-    fn copy(&self, py: Python<'_>, data: &Bound<'_, PyAny>, prefix: Prefix<'_>) -> PyResult<Command> {
+    fn copy_command(&self, py: Python<'_>, data: &Bound<'_, PyAny>, prefix: Prefix<'_>) -> PyResult<Command> {
         payload::copy(data, prefix, self.settings.tuning.max_entry_bytes).inspect_err(|error| {
             if error.is_instance_of::<ProposalTooLargeError>(py) {
                 let mut state = self.state.lock();
                 state.stats.refused += 1;
-                state.stats.reached(Limit::MaxEntryBytes);
+                state.stats.record_limit(Limit::MaxEntryBytes);
             }
         })
     }
@@ -879,10 +896,10 @@ impl Core {
         )))
     }
 
-    /// Checks that the caller may wait for a future.
+    /// Checks that the caller may wait for a future: it runs on the node's event loop, and not inside `apply`.
     fn check_call(&self, py: Python<'_>) -> PyResult<()> {
         self.check_loop(py)?;
-        if self.inside.is_applying.load(Ordering::Relaxed) {
+        if self.callbacks.is_applying.load(Ordering::Relaxed) {
             return Err(ReentrantCallError::new_err(
                 "this call was made inside apply, and would wait for apply itself: return from apply first, \
                  and make the call from a task",
@@ -892,13 +909,13 @@ impl Core {
     }
 
     /// The port of a running node.
-    pub(super) fn running(&self, py: Python<'_>) -> PyResult<&Port> {
-        self.admit(py)?;
+    pub(super) fn running_port(&self, py: Python<'_>) -> PyResult<&Port> {
+        self.check_running(py)?;
         self.port.get().ok_or_else(|| refusal_error(Refusal::New))
     }
 
     /// Refuses a proposal for which no time is left.
-    fn check_time(&self, timeout: Option<f64>) -> PyResult<()> {
+    fn check_timeout(&self, timeout: Option<f64>) -> PyResult<()> {
         if is_expired(timeout) {
             self.state.lock().stats.refused += 1;
             return Err(errors::no_time_to_propose());
@@ -906,17 +923,17 @@ impl Core {
         Ok(())
     }
 
-    fn admit(&self, py: Python<'_>) -> PyResult<()> {
-        let admitted = self.state.lock().lifecycle.admit();
+    fn check_running(&self, py: Python<'_>) -> PyResult<()> {
+        let admitted = self.state.lock().lifecycle.check_running();
         admitted.map_err(|refusal| {
             let error = refusal_error(refusal);
-            error.set_cause(py, self.cause(py));
+            error.set_cause(py, self.failure_cause(py));
             error
         })
     }
 
     /// The exception that `apply` raised, if it stopped the node.
-    pub(super) fn cause(&self, py: Python<'_>) -> Option<PyErr> {
+    pub(super) fn failure_cause(&self, py: Python<'_>) -> Option<PyErr> {
         let failure = self.state.lock().lifecycle.failure.as_ref().map(|(_, error)| error.clone_ref(py));
         PyErr::from_value(failure?.into_bound(py).into_any()).cause(py)
     }
@@ -945,22 +962,22 @@ impl Core {
     /// The port of a running node, for a call that waits.
     pub(super) fn port_for_call(&self, py: Python<'_>) -> PyResult<&Port> {
         self.check_call(py)?;
-        self.running(py)
+        self.running_port(py)
     }
 
-    /// As [`Self::port_for_call`], with the current time and the call's deadline. Raises `late` if no time is left,
-    /// instead of sending the call: the driver's timeout error would name a misleading reason.
-    fn port_in_time(
+    /// As [`Self::port_for_call`], with the current time and the call's deadline. If no time is left, raises
+    /// `timeout_error`, so that the call is not sent: the driver's timeout error would name a misleading reason.
+    fn port_and_deadline(
         &self,
         py: Python<'_>,
         timeout: Option<f64>,
-        late: fn() -> PyErr,
+        timeout_error: fn() -> PyErr,
     ) -> PyResult<(&Port, u64, Option<u64>)> {
         self.check_call(py)?;
-        let (now_ns, deadline_ns) = deadline(timeout)?;
-        let port = self.running(py)?;
+        let (now_ns, deadline_ns) = now_and_deadline(timeout)?;
+        let port = self.running_port(py)?;
         if is_expired(timeout) {
-            return Err(late());
+            return Err(timeout_error());
         }
         Ok((port, now_ns, deadline_ns))
     }
@@ -978,8 +995,8 @@ impl Core {
         Ok(future.into())
     }
 
-    /// Creates a future that waits among `waiters`, at `index`. Now and then removes the cancelled futures from
-    /// `waiters`: without new entries, or changes of the leader, they would accumulate.
+    /// Creates a future, and adds it to `waiters` under `index`. Occasionally removes the cancelled futures from
+    /// `waiters`. They would otherwise accumulate while no entry is applied or the leadership does not change.
     fn wait_until<'py>(
         &self,
         py: Python<'py>,
@@ -990,24 +1007,24 @@ impl Core {
         let waiter = CursorWaiter { future: future.clone().unbind(), result: CursorResult::Nothing };
         let mut state = self.state.lock();
         waiters(&mut state).insert(index, None, waiter);
-        let waiting = waiters(&mut state).to_check(|waiter| waiter.future.clone_ref(py));
+        let waiting = waiters(&mut state).due_for_cancellation_check(|waiter| waiter.future.clone_ref(py));
         drop(state);
-        for (place, _) in waiting.into_iter().filter(|(_, future)| Futures::is_done(py, future)) {
-            let cancelled = waiters(&mut self.state.lock()).remove(place);
+        for (key, _) in waiting.into_iter().filter(|(_, future)| Futures::is_done(py, future)) {
+            let cancelled = waiters(&mut self.state.lock()).remove(key);
             drop(cancelled); // without the lock
         }
         Ok(future.into())
     }
 
-    /// Refuses calls that would wait, until the guard is dropped.
-    pub(super) fn enter_apply(&self) -> InsideApply<'_> {
-        self.inside.is_applying.store(true, Ordering::Relaxed);
-        InsideApply(&self.inside.is_applying)
+    /// Marks that `apply` is running. Until the guard is dropped, calls that would wait for the node are refused.
+    pub(super) fn enter_apply(&self) -> ApplyGuard<'_> {
+        self.callbacks.is_applying.store(true, Ordering::Relaxed);
+        ApplyGuard(&self.callbacks.is_applying)
     }
 }
 
 /// The current time and the deadline, on the driver's clock.
-fn deadline(timeout: Option<f64>) -> PyResult<(u64, Option<u64>)> {
+fn now_and_deadline(timeout: Option<f64>) -> PyResult<(u64, Option<u64>)> {
     let now_ns = now_ns();
     let Some(seconds) = timeout else { return Ok((now_ns, None)) };
     if seconds.is_nan() {
@@ -1026,6 +1043,6 @@ fn refusal_error(refusal: Refusal) -> PyErr {
     match refusal {
         Refusal::New => NodeClosedError::new_err(("the node has not been started: await start() first", false)),
         Refusal::Closed => NodeClosedError::new_err(("the node is closed: make a new one", false)),
-        Refusal::Failed(why) => errors::fatal(&why, Some(false)),
+        Refusal::Failed(why) => errors::fatal_error(&why, Some(false)),
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 /// Waiters ordered by index, then by arrival.
 pub struct CursorWaiters<T> {
     waiting: BTreeMap<(u64, u64), TimedWaiter<T>>,
-    arrivals: u64,
-    with_deadline: usize,
+    insert_count: u64,
+    deadline_count: usize,
 }
 
 struct TimedWaiter<T> {
@@ -16,16 +16,16 @@ struct TimedWaiter<T> {
 
 impl<T> Default for CursorWaiters<T> {
     fn default() -> Self {
-        Self { waiting: BTreeMap::new(), arrivals: 0, with_deadline: 0 }
+        Self { waiting: BTreeMap::new(), insert_count: 0, deadline_count: 0 }
     }
 }
 
 impl<T> CursorWaiters<T> {
     /// Adds a call that waits until the application has applied `index`.
     pub fn insert(&mut self, index: u64, deadline_ns: Option<u64>, waiter: T) {
-        self.arrivals += 1;
-        self.with_deadline += usize::from(deadline_ns.is_some());
-        self.waiting.insert((index, self.arrivals), TimedWaiter { waiter, deadline_ns });
+        self.insert_count += 1;
+        self.deadline_count += usize::from(deadline_ns.is_some());
+        self.waiting.insert((index, self.insert_count), TimedWaiter { waiter, deadline_ns });
     }
 
     /// Removes and returns one waiter whose index is not above `applied`.
@@ -35,20 +35,21 @@ impl<T> CursorWaiters<T> {
             return None;
         }
         let waiting = first.remove();
-        self.with_deadline -= usize::from(waiting.deadline_ns.is_some());
+        self.deadline_count -= usize::from(waiting.deadline_ns.is_some());
         Some(waiting.waiter)
     }
 
     /// Removes and returns the waiters whose deadline has passed. Calls `now_ns` only if a waiter has a deadline.
     pub fn take_expired(&mut self, now_ns: impl FnOnce() -> u64) -> Vec<T> {
-        if self.with_deadline == 0 {
+        if self.deadline_count == 0 {
             return Vec::new();
         }
         let now_ns = now_ns();
-        let is_late = |waiting: &TimedWaiter<T>| waiting.deadline_ns.is_some_and(|deadline| deadline <= now_ns);
-        let late: Vec<_> = self.waiting.iter().filter(|(_, waiting)| is_late(waiting)).map(|(key, _)| *key).collect();
-        self.with_deadline -= late.len();
-        late.iter().filter_map(|key| self.waiting.remove(key)).map(|waiting| waiting.waiter).collect()
+        let is_expired = |waiting: &TimedWaiter<T>| waiting.deadline_ns.is_some_and(|deadline| deadline <= now_ns);
+        let expired: Vec<_> =
+            self.waiting.iter().filter(|(_, waiting)| is_expired(waiting)).map(|(key, _)| *key).collect();
+        self.deadline_count -= expired.len();
+        expired.iter().filter_map(|key| self.waiting.remove(key)).map(|waiting| waiting.waiter).collect()
     }
 
     /// All waiters.
@@ -58,23 +59,23 @@ impl<T> CursorWaiters<T> {
 
     /// The waiters, with their keys, that the caller must check for cancellation. Cancelled waiters would accumulate
     /// while no entries are applied. To keep the checks rare, this is empty unless there are 64, 128, 256, ... waiters.
-    pub fn to_check<U>(&self, of: impl Fn(&T) -> U) -> Vec<((u64, u64), U)> {
-        let many = self.waiting.len();
-        let is_due = many >= 64 && many.is_power_of_two();
+    pub fn due_for_cancellation_check<U>(&self, project: impl Fn(&T) -> U) -> Vec<((u64, u64), U)> {
+        let count = self.waiting.len();
+        let is_due = count >= 64 && count.is_power_of_two();
         let waiting = self.waiting.iter().take_while(|_| is_due);
-        waiting.map(|(place, waiting)| (*place, of(&waiting.waiter))).collect()
+        waiting.map(|(waiter_key, waiting)| (*waiter_key, project(&waiting.waiter))).collect()
     }
 
-    /// Removes and returns the waiter with this key of [`Self::to_check`].
-    pub fn remove(&mut self, place: (u64, u64)) -> Option<T> {
-        let waiting = self.waiting.remove(&place)?;
-        self.with_deadline -= usize::from(waiting.deadline_ns.is_some());
+    /// Removes and returns a waiter, by the key that [`Self::due_for_cancellation_check`] has returned for it.
+    pub fn remove(&mut self, waiter_key: (u64, u64)) -> Option<T> {
+        let waiting = self.waiting.remove(&waiter_key)?;
+        self.deadline_count -= usize::from(waiting.deadline_ns.is_some());
         Some(waiting.waiter)
     }
 
     /// Removes and returns all waiters.
     pub fn take_all(&mut self) -> Vec<T> {
-        self.with_deadline = 0;
+        self.deadline_count = 0;
         std::mem::take(&mut self.waiting).into_values().map(|waiting| waiting.waiter).collect()
     }
 }
@@ -84,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_are_served_in_order_of_index_then_arrival() {
+    fn waiters_are_returned_by_index_then_by_arrival() {
         let mut waiters = CursorWaiters::default();
         waiters.insert(5, None, "b");
         waiters.insert(7, None, "c");
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_late_are_taken_out() {
+    fn expired_waiters_are_removed() {
         let mut waiters = CursorWaiters::default();
         waiters.insert(5, None, "without a deadline");
         assert!(waiters.take_expired(|| panic!("no waiter has a deadline")).is_empty());

@@ -94,22 +94,22 @@ mod tests {
         poll(&mut [PollFd::new(&fd, PollFlags::IN)], Some(&now)).unwrap() == 1
     }
 
-    fn rings_until_it_is_silenced(fd: RawFd, set: impl Fn(), clear: impl Fn()) {
+    fn check_readable_until_cleared(fd: RawFd, set: impl Fn(), clear: impl Fn()) {
         assert!(!is_readable(fd));
-        for rings in [2, 256, 100_000] {
-            (0..rings).for_each(|_| set());
+        for sets in [2, 256, 100_000] {
+            (0..sets).for_each(|_| set());
             assert!(is_readable(fd));
             clear();
-            assert!(!is_readable(fd), "after {rings} rings");
+            assert!(!is_readable(fd), "after {sets} calls of set");
         }
         clear();
     }
 
     #[test]
-    fn it_rings_until_it_is_silenced() {
-        let own = super::Descriptor::new().unwrap();
-        rings_until_it_is_silenced(own.fd(), || own.set(), || own.clear());
-        let of_macos = super::pair::Descriptor::new().unwrap();
-        rings_until_it_is_silenced(of_macos.fd(), || of_macos.set(), || of_macos.clear());
+    fn a_descriptor_is_readable_until_it_is_cleared() {
+        let native = super::Descriptor::new().unwrap();
+        check_readable_until_cleared(native.fd(), || native.set(), || native.clear());
+        let socket_pair = super::pair::Descriptor::new().unwrap();
+        check_readable_until_cleared(socket_pair.fd(), || socket_pair.set(), || socket_pair.clear());
     }
 }

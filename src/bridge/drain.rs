@@ -26,7 +26,8 @@ use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
 use super::task_future::{Resolver, TaskFuture};
 use crate::port::capture::Capture;
 use crate::port::{
-    now_ns, ApplicationAnswer, Applied, CallEnd, ClaimAnswer, Completion, Failure, Port, Request, Token, URGENT_TOKEN,
+    now_ns, ApplicationAnswer, AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Port, Request, Token,
+    URGENT_TOKEN,
 };
 use crate::storage::snapshot::SnapshotFile;
 
@@ -91,21 +92,21 @@ pub fn run(this: &Bound<'_, Core>) -> PyResult<()> {
     let Some(port) = core.port.get() else { return Ok(()) };
     // A drain is already running if `apply` runs another event loop, which then calls this function. The outer call
     // handles the completions.
-    if core.inside.is_draining.swap(true, Ordering::Relaxed) {
+    if core.callbacks.is_draining.swap(true, Ordering::Relaxed) {
         return Ok(());
     }
     let done = Drain {
         core,
         port,
         slice: Slice::new(),
-        resolved: 0,
+        resolved_count: 0,
         resolver: Resolver::default(),
         lock_answers: 0,
         client_answers: Vec::new(),
-        for_event_loop: None,
+        loop_error: None,
     }
     .run(this);
-    core.inside.is_draining.store(false, Ordering::Relaxed);
+    core.callbacks.is_draining.store(false, Ordering::Relaxed);
     done
 }
 
@@ -113,46 +114,46 @@ struct Drain<'a> {
     core: &'a Core,
     port: &'a Port,
     slice: Slice,
-    /// How many futures this slice has resolved whose tasks may propose again.
-    resolved: usize,
+    /// The number of proposals and of `Core.wait_room` calls that this slice has ended. Their tasks may propose next.
+    resolved_count: usize,
     resolver: Resolver,
     lock_answers: u32,
     /// Results and answers for this node's clients.
     client_answers: Vec<ApplicationAnswer>,
     /// An exception that the event loop must raise.
-    for_event_loop: Option<PyErr>,
+    loop_error: Option<PyErr>,
 }
 
 impl Drain<'_> {
     fn run(mut self, this: &Bound<'_, Core>) -> PyResult<()> {
         let py = this.py();
-        self.answer_urgent(py);
+        self.handle_urgent(py);
         let mut backlog = std::mem::take(&mut self.core.state.lock().backlog);
         if backlog.is_empty() {
             self.port.completions.take(&mut backlog.completions);
         }
         let handled = self.handle(this, &mut backlog);
-        let for_event_loop = match handled {
-            Ok(()) => self.for_event_loop.take().map_or(Ok(()), Err),
+        let loop_error = match handled {
+            Ok(()) => self.loop_error.take().map_or(Ok(()), Err),
             Err(failed) => self.core.stop(py, &mut backlog, failed),
         };
         if !self.client_answers.is_empty() {
             self.port.inbox.request(Request::ApplicationAnswers(std::mem::take(&mut self.client_answers)));
         } else if self.port.cursor.is_awaited() {
-            self.port.inbox.nudge();
+            self.port.inbox.wake_driver();
         }
         let has_more_waiters = self.finish(py);
-        let is_to_flush = self.core.state.lock().outbox.drained(self.resolved > 1);
-        if is_to_flush {
+        let must_flush = self.core.state.lock().outbox.after_drain(self.resolved_count > 1);
+        if must_flush {
             self.core.schedule_flush(this);
         }
         self.rearm(this, backlog, has_more_waiters)?;
         let elapsed_ns = nanoseconds(self.slice.started.elapsed());
-        self.core.state.lock().stats.drained(elapsed_ns);
-        for_event_loop
+        self.core.state.lock().stats.record_drain(elapsed_ns);
+        loop_error
     }
 
-    /// Leaves the waker set if there is more to do. If not, clears it and then checks the queues once more.
+    /// Leaves the waker set if there is more to do. Otherwise clears the waker, and then checks the queues once more.
     fn rearm(&self, this: &Bound<'_, Core>, mut backlog: Backlog, has_more_waiters: bool) -> PyResult<()> {
         let waker = &self.core.waker;
         let mut has_more = has_more_waiters || !backlog.is_empty();
@@ -210,30 +211,30 @@ impl Drain<'_> {
                     }
                 }
                 Completion::Ended(token, CallEnd::Failed(failure)) => self.fail(py, token, failure),
-                Completion::Ended(token, CallEnd::Barrier(index)) => self.barrier(py, token, index),
+                Completion::Ended(token, CallEnd::Barrier(index)) => self.handle_read_index(py, token, index),
                 Completion::Ended(token, CallEnd::Answered { index, answer }) => {
-                    self.answer(py, token, index, answer);
+                    self.handle_claim_answer(py, token, index, answer);
                     self.lock_answers += 1;
                     self.slice.is_over |= self.lock_answers == ANSWERS_PER_SLICE;
                 }
-                Completion::Range { token, result } => self.range(py, token, result),
+                Completion::Range { token, result } => self.handle_range(py, token, result),
                 Completion::Leadership(newest) => {
                     let applied = self.port.cursor.applied();
-                    let is_new = self.core.state.lock().leadership.set(newest, applied);
-                    if is_new {
+                    let has_changed = self.core.state.lock().leadership.set(newest, applied);
+                    if has_changed {
                         self.core.resolve_leadership_waiters(py);
                     }
                 }
                 Completion::Listening { address } => {
-                    let starting = self.core.state.lock().lifecycle.start_waiter.take();
-                    if let Some(future) = starting {
+                    let start_waiter = self.core.state.lock().lifecycle.start_waiter.take();
+                    if let Some(future) = start_waiter {
                         self.core.futures.resolve(py, future.bind(py), address.to_string());
                     }
                 }
                 Completion::Query { token, kind, payload } => {
-                    let inside = self.core.enter_apply();
+                    let apply_guard = self.core.enter_apply();
                     let outcome = self.core.machine.query(py, kind, &payload)?;
-                    drop(inside);
+                    drop(apply_guard);
                     self.client_answers.push(ApplicationAnswer {
                         token,
                         index: self.port.cursor.applied(),
@@ -251,11 +252,13 @@ impl Drain<'_> {
                     self.end_call(py, token, (group_rows::rows(groups), found));
                 }
                 Completion::GroupAdded { group, kind, name, is_here, is_leaving } => {
-                    self.core.groups.changed(py, (group, Some(kind), Some(name), is_here, is_leaving));
+                    self.core.groups.report_change(py, (group, Some(kind), Some(name), is_here, is_leaving));
                     self.slice.read_clock();
                 }
-                Completion::GroupRemoved { group } => self.core.groups.changed(py, (group, None, None, false, false)),
-                Completion::Stopped { fatal } => self.core.stopped_by(py, fatal),
+                Completion::GroupRemoved { group } => {
+                    self.core.groups.report_change(py, (group, None, None, false, false))
+                }
+                Completion::Stopped { fatal } => self.core.handle_stopped(py, fatal),
             }
         }
         Ok(())
@@ -276,7 +279,7 @@ impl Drain<'_> {
                 batch.entries = Vec::new().into_iter();
                 batch.through = self.port.cursor.applied();
             } else if self.core.machine.is_batch {
-                self.apply_some(py, batch)?;
+                self.apply_next_batch(py, batch)?;
             } else {
                 self.apply_one(py, batch)?;
             }
@@ -287,9 +290,9 @@ impl Drain<'_> {
     fn apply_one(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         // The entry stays in the batch until it is applied: one that fails must not count as applied.
         let Some(applied) = batch.entries.as_slice().first() else { return Ok(()) };
-        let inside = self.core.enter_apply();
+        let apply_guard = self.core.enter_apply();
         let outcome = self.core.machine.apply(py, applied)?;
-        drop(inside);
+        drop(apply_guard);
         // Each call of `apply` may take long, so read the clock after each.
         self.slice.read_clock();
         let Some(applied) = batch.entries.next() else { return Ok(()) };
@@ -298,12 +301,12 @@ impl Drain<'_> {
         Ok(())
     }
 
-    fn apply_some(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
+    fn apply_next_batch(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         let rest = batch.entries.as_slice();
         let part = &rest[..rest.len().min(BATCH)];
-        let inside = self.core.enter_apply();
+        let apply_guard = self.core.enter_apply();
         let outcomes = self.core.machine.apply_batch(py, part)?;
-        drop(inside);
+        drop(apply_guard);
         self.slice.read_clock();
         for outcome in outcomes {
             let Some(applied) = batch.entries.next() else { break };
@@ -315,7 +318,7 @@ impl Drain<'_> {
 
     /// Resolves the proposal's future with `outcome`, if this node proposed the entry. Logs an exception that no caller
     /// receives.
-    fn resolve_proposal(&mut self, py: Python<'_>, applied: &Applied, outcome: ApplyOutcome<'_>) {
+    fn resolve_proposal(&mut self, py: Python<'_>, applied: &AppliedCommand, outcome: ApplyOutcome<'_>) {
         let (index, token) = (applied.index, applied.token);
         if let Some(client) = applied.command.client_header() {
             // Every node keeps a client's result, because the client may ask any of them for it again.
@@ -325,10 +328,10 @@ impl Drain<'_> {
             // Encoding fails only if memory is exhausted, or a signal handler raises. If it fails twice, the client
             // gets an empty answer, which means that its result is lost.
             let encoded = self.core.machine.encode(py, &outcome).or_else(|error| {
-                self.pass_on(py, error);
+                self.report_error(py, error);
                 self.core.machine.encode(py, &outcome)
             });
-            self.port.results.keep(client, index, encoded.unwrap_or_default());
+            self.port.results.insert(client, index, encoded.unwrap_or_default());
             self.client_answers.extend(token.map(|token| ApplicationAnswer { token, index, answer: None }));
             return;
         }
@@ -340,11 +343,11 @@ impl Drain<'_> {
             }
         }
         let Some(waiter) = waiter else { return };
-        self.resolved += 1;
+        self.resolved_count += 1;
         match (waiter.future().and_then(|future| future.bind(py).cast_exact::<TaskFuture>().ok()), outcome) {
             (Some(future), Ok(result)) => {
                 if let Err(error) = self.resolver.resolve(future, result) {
-                    self.pass_on(py, error);
+                    self.report_error(py, error);
                 }
             }
             (_, outcome) => {
@@ -354,10 +357,11 @@ impl Drain<'_> {
         }
     }
 
-    /// Reports an error that no call has caused. The event loop gets KeyboardInterrupt and SystemExit.
-    fn pass_on(&mut self, py: Python<'_>, error: PyErr) {
+    /// Reports an error that no call has caused. KeyboardInterrupt and SystemExit end the slice, and the event loop
+    /// raises them. Any other error goes to `sys.unraisablehook`.
+    fn report_error(&mut self, py: Python<'_>, error: PyErr) {
         match errors::stops_event_loop(py, &error) {
-            true => (self.for_event_loop, self.slice.is_over) = (Some(error), true),
+            true => (self.loop_error, self.slice.is_over) = (Some(error), true),
             false => error.write_unraisable(py, None),
         }
     }
@@ -367,12 +371,12 @@ impl Drain<'_> {
         if self.core.has_stopped_applying() {
             return;
         }
-        capture.add(self.port.results.stored());
-        let inside = self.core.enter_apply();
+        capture.set_extra_meta(self.port.results.encode_for_snapshot());
+        let apply_guard = self.core.enter_apply();
         let taken = self.core.machine.capture(this, capture);
-        drop(inside);
+        drop(apply_guard);
         if let Err(error) = taken {
-            self.for_event_loop = Some(error);
+            self.loop_error = Some(error);
             self.slice.is_over = true;
         }
         self.slice.read_clock();
@@ -383,20 +387,21 @@ impl Drain<'_> {
             return Ok(());
         }
         let index = file.head().index;
-        let inside = self.core.enter_apply();
+        let apply_guard = self.core.enter_apply();
         self.core.machine.restore(py, file.clone())?;
-        drop(inside);
+        drop(apply_guard);
         self.port.results.restore(&file.head().meta);
         self.port.cursor.set_applied(index);
         self.slice.read_clock();
         Ok(())
     }
 
+    /// Reports that entries of this size are applied. Wakes the driver if it can now deliver more entries.
     fn release_bytes(&self, bytes: usize) {
-        let left = self.port.completions.consumed(bytes);
+        let left = self.port.completions.mark_applied(bytes);
         let has_room_again = self.core.settings.tuning.has_room_again(left + bytes, left);
         if has_room_again || left == 0 && self.port.completions.has_withheld() {
-            self.port.inbox.nudge();
+            self.port.inbox.wake_driver();
         }
     }
 
@@ -404,13 +409,13 @@ impl Drain<'_> {
         if matches!(failure, Failure::Snapshot { .. }) && self.core.has_stopped_applying() {
             return; // `Core::fail_all` fails this call with the real reason: the node has ended
         }
-        let waiter = self.core.state.lock().end_waiter(token, CallOutcome::of(&failure), self.slice.now_ns);
+        let waiter = self.core.state.lock().end_waiter(token, CallOutcome::of_failure(&failure), self.slice.now_ns);
         let Some(waiter) = waiter else { return };
         let error = match &waiter {
             Waiter::Item { .. } | Waiter::Call(_, Call::Proposal(_) | Call::ClaimAnswer) => {
                 errors::of_proposal(failure)
             }
-            Waiter::Call(_, Call::Barrier(..) | Call::Range | Call::Query(_)) => errors::of_read(failure),
+            Waiter::Call(_, Call::Barrier(..) | Call::Read | Call::Query(_)) => errors::of_read(failure),
             Waiter::Call(_, Call::Snapshot) => errors::of_snapshot(failure),
             Waiter::Call(_, Call::Transfer) => errors::of_transfer(failure),
             Waiter::Call(_, Call::Change) => errors::of_change(failure),
@@ -418,7 +423,8 @@ impl Drain<'_> {
         self.core.resolve(py, waiter, Err(error));
     }
 
-    fn barrier(&self, py: Python<'_>, token: Token, index: u64) {
+    /// Resolves a read barrier with its read `index`, or lets it wait until the application has applied that index.
+    fn handle_read_index(&self, py: Python<'_>, token: Token, index: u64) {
         let is_reached = self.port.cursor.applied() >= index;
         let waiter = self.core.state.lock().calls.take(token);
         let Some(Waiter::Call(future, Call::Barrier(deadline_ns, begun_ns))) = waiter else { return };
@@ -427,23 +433,27 @@ impl Drain<'_> {
             let waiter = CursorWaiter { future, result: CursorResult::Barrier(index, begun_ns) };
             return state.cursor_waiters.insert(index, deadline_ns, waiter);
         }
-        state.stats.read(begun_ns, CallOutcome::Done, self.slice.now_ns);
+        state.stats.record_read(begun_ns, CallOutcome::Done, self.slice.now_ns);
         drop(state);
         self.core.futures.resolve(py, future.bind(py), index);
     }
 
     /// Handles urgent completions, before others can delay them.
-    fn answer_urgent(&self, py: Python<'_>) {
+    fn handle_urgent(&self, py: Python<'_>) {
         while let Some(completion) = self.port.completions.pop_urgent() {
             match completion {
-                Completion::Ended(token, CallEnd::Answered { index, answer }) => self.answer(py, token, index, answer),
+                Completion::Ended(token, CallEnd::Answered { index, answer }) => {
+                    self.handle_claim_answer(py, token, index, answer)
+                }
                 Completion::Ended(token, CallEnd::Failed(failure)) => self.fail(py, token, failure),
                 _ => (),
             }
         }
     }
 
-    fn answer(&self, py: Python<'_>, token: Token, index: u64, answer: ClaimAnswer) {
+    /// Resolves a call about locks, timers or groups. Unless the call is urgent, it first waits until the application
+    /// has applied `index`.
+    fn handle_claim_answer(&self, py: Python<'_>, token: Token, index: u64, answer: ClaimAnswer) {
         let is_reached = token & URGENT_TOKEN != 0 || self.port.cursor.applied() >= index;
         let mut state = self.core.state.lock();
         let Some(waiter) = state.calls.take(token) else { return };
@@ -459,7 +469,8 @@ impl Drain<'_> {
         }
     }
 
-    fn range(&self, py: Python<'_>, token: Token, result: Result<(Vec<Applied>, u64), u64>) {
+    /// Resolves a call of `Core.read_applied`. An `Err` has the index after which the compacted log begins.
+    fn handle_range(&self, py: Python<'_>, token: Token, result: Result<(Vec<AppliedCommand>, u64), u64>) {
         let waiter = self.core.state.lock().calls.take(token);
         let Some(waiter) = waiter else { return };
         let answer = match result {
@@ -478,13 +489,13 @@ impl Drain<'_> {
     /// Resolves the calls that this slice has made ready. Returns whether some are left for the next slice.
     fn finish(&mut self, py: Python<'_>) -> bool {
         let applied = self.port.cursor.applied();
-        let is_new = self.core.state.lock().leadership.refresh(applied);
-        if is_new {
+        let has_changed = self.core.state.lock().leadership.refresh(applied);
+        if has_changed {
             self.core.resolve_leadership_waiters(py);
         }
         let has_more = self.resolve_cursor_waiters(py, applied);
         self.core.resume_captures(py);
-        let has_more = self.admit_waiting(py) || has_more;
+        let has_more = self.resolve_room_waiters(py) || has_more;
         self.core.logs.refresh_levels(py);
         self.core.logs.emit(py, RECORDS_PER_SLICE);
         has_more || !self.core.logs.queue.is_empty()
@@ -500,7 +511,7 @@ impl Drain<'_> {
                 let mut state = self.core.state.lock();
                 let reached = state.cursor_waiters.pop_reached(applied);
                 if let Some(CursorWaiter { result: CursorResult::Barrier(_, begun_ns), .. }) = reached {
-                    state.stats.read(begun_ns, CallOutcome::Done, self.slice.now_ns);
+                    state.stats.record_read(begun_ns, CallOutcome::Done, self.slice.now_ns);
                 }
                 reached
             };
@@ -512,13 +523,13 @@ impl Drain<'_> {
             };
             self.core.futures.end(py, future.bind(py), result);
         }
-        let late = {
+        let expired = {
             let mut state = self.core.state.lock();
-            let late = state.cursor_waiters.take_expired(now_ns);
-            state.stats.unanswered += late.len() as u64; // only barriers have a deadline
-            late
+            let expired = state.cursor_waiters.take_expired(now_ns);
+            state.stats.unanswered += expired.len() as u64; // only barriers have a deadline
+            expired
         };
-        for waiter in late {
+        for waiter in expired {
             let reason = "this node has not applied everything up to the read index";
             let error = errors::of_read(Failure::TimedOutUnsent { reason: reason.into() });
             self.core.futures.fail(py, waiter.future.bind(py), error);
@@ -528,7 +539,7 @@ impl Drain<'_> {
 
     /// Resolves as many calls of `Core.wait_room` as there is room for proposals, in order. If the node is closing,
     /// fails them all. Returns whether another slice is needed.
-    fn admit_waiting(&mut self, py: Python<'_>) -> bool {
+    fn resolve_room_waiters(&mut self, py: Python<'_>) -> bool {
         let mut state = self.core.state.lock();
         if state.room_waiters.is_empty() {
             return false;
@@ -536,21 +547,21 @@ impl Drain<'_> {
         if state.lifecycle.phase != Phase::Running {
             let refused = std::mem::take(&mut state.room_waiters);
             drop(state);
-            self.resolved += refused.len();
+            self.resolved_count += refused.len();
             for future in refused {
-                self.core.futures.fail(py, future.bind(py), errors::closed(Some(false)));
+                self.core.futures.fail(py, future.bind(py), errors::closed_error(Some(false)));
             }
             return false;
         }
         let settings = &self.core.settings;
-        let fit = state.calls.room_left(settings.max_pending_proposals, settings.max_pending_bytes);
+        let room = state.calls.room_left(settings.max_pending_proposals, settings.max_pending_bytes);
         let admitted: Vec<_> =
-            (0..fit.min(ROOM_WAITERS_PER_SLICE)).map_while(|_| state.room_waiters.pop_front()).collect();
+            (0..room.min(ROOM_WAITERS_PER_SLICE)).map_while(|_| state.room_waiters.pop_front()).collect();
         // A task whose call is resolved here might not propose, and then its room stays free. The next slice runs after
         // these tasks, and gives that room to other calls.
-        let has_more = !state.room_waiters.is_empty() && fit > 0;
+        let has_more = !state.room_waiters.is_empty() && room > 0;
         drop(state);
-        self.resolved += admitted.len();
+        self.resolved_count += admitted.len();
         self.core.futures.resolve_all(py, admitted);
         has_more
     }
@@ -582,8 +593,8 @@ impl Core {
                     return;
                 };
                 list.results[position] = Some(result);
-                list.left -= 1;
-                if list.left > 0 {
+                list.remaining -= 1;
+                if list.remaining > 0 {
                     return;
                 }
                 let list = state.calls.lists.remove(token);
@@ -619,14 +630,16 @@ impl Core {
     /// Stops the node after its state machine has failed: every call fails, and the driver is asked to end.
     fn stop(&self, py: Python<'_>, backlog: &mut Backlog, failed: ApplyFailed) -> PyResult<()> {
         let cause = failed.cause;
-        // `run` returns these to the event loop, which raises them as from any other callback.
-        let for_event_loop = cause.as_ref().filter(|it| errors::stops_event_loop(py, it)).map(|it| it.clone_ref(py));
+        // `run` returns KeyboardInterrupt and SystemExit to the event loop, which raises them as from any other
+        // callback.
+        let loop_error = cause.as_ref().filter(|it| errors::stops_event_loop(py, it)).map(|it| it.clone_ref(py));
         backlog.batch = None;
         self.fail(py, failed.message, cause);
-        for_event_loop.map_or(Ok(()), Err)
+        loop_error.map_or(Ok(()), Err)
     }
 
-    /// Whether committed entries are no longer applied, because the node has failed or its time for closing is over.
+    /// Whether committed entries are no longer applied, because the node has failed or the `drain` timeout of `close`
+    /// has passed.
     fn has_stopped_applying(&self) -> bool {
         let state = self.state.lock();
         match state.lifecycle.phase {

@@ -1,4 +1,4 @@
-//! A driver without Raft, which "commits" every proposal immediately.
+//! The echo: a driver without Raft, which "commits" every proposal immediately.
 //!
 //! It uses the same bridge as the real driver. Benchmarks use it to measure the cost of passing a call from asyncio to
 //! a thread and back. Tests use it to run the Python classes alone. A single member leads from the start. With more
@@ -19,10 +19,10 @@ use crate::engine::FIRST_GROUP;
 use crate::port::capture::Captures;
 use crate::port::thread::{SpawnError, Spawned};
 use crate::port::{
-    now_ns, Applied, CallEnd, Completion, Completions, Cursor, Failure, Fatal, Inbox, InboxBatch, Leadership, Port,
-    Proposal, Request, Status, Token, Wake,
+    now_ns, AppliedCommand, CallEnd, Completion, Completions, Cursor, Failure, Fatal, Inbox, InboxBatch, Leadership,
+    Port, Proposal, Request, Status, Token, Wake,
 };
-use crate::storage::snapshot::{DiskFolder, MemoryFolder, SnapshotFile, SnapshotStore, Store};
+use crate::storage::snapshot::{DiskFolder, FolderStore, MemoryFolder, SnapshotFile, SnapshotStore};
 
 const TERM: u64 = 1;
 const NO_MAJORITY: &str = "an echo with several members has no leader";
@@ -30,27 +30,27 @@ const NO_MAJORITY: &str = "an echo with several members has no leader";
 /// Starts the echo's thread.
 pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
     let parker = Arc::new(Parker::default());
-    let held = options.durable_applied.map_or(0, |(index, _)| index);
+    let durable_index = options.durable_applied.map_or(0, |(index, _)| index);
     let store = Arc::new(match &options.data_dir {
-        None => Store::new(MemoryFolder::default()),
+        None => FolderStore::new(MemoryFolder::default()),
         Some(dir) => {
             std::fs::create_dir_all(dir)?;
-            Store::new(DiskFolder::new(dir, None))
+            FolderStore::new(DiskFolder::new(dir, None))
         }
     });
-    let newest = store.newest().filter(|name| name.index > held).and_then(|name| store.open(&name).ok());
+    let newest = store.newest().filter(|name| name.index > durable_index).and_then(|name| store.open(&name).ok());
     let waker = Box::new(Unparker(Arc::clone(&parker)));
     let port = Port {
         inbox: Arc::new(Inbox::new(Box::new(Unparker(Arc::clone(&parker))))),
         completions: Arc::new(Completions::new(application)),
-        cursor: Arc::new(Cursor::at(held)),
+        cursor: Arc::new(Cursor::at(durable_index)),
         results: Arc::default(),
         status: Arc::new(Mutex::new(Status { id: options.id, role: "follower", boot: 1, ..Status::default() })),
-        woken: Arc::default(),
+        woken_groups: Arc::default(),
     };
     let echo = Echo {
         port: port.clone(),
-        is_alone: options.members.len() <= 1,
+        is_single_member: options.members.len() <= 1,
         id: options.id,
         waiting: VecDeque::new(),
         without_majority: Vec::new(),
@@ -61,16 +61,16 @@ pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned
             trail: options.tuning.snapshot_trail,
         },
         max_unapplied_bytes: options.tuning.max_unapplied_bytes,
-        index: newest.as_ref().map_or(held, |file| file.head().index),
+        index: newest.as_ref().map_or(durable_index, |file| file.head().index),
         snapshots: EchoSnapshots {
             newest,
             captures: Captures::new(options.id, store.clone(), waker, options.dispatch.clone()),
             store,
             is_capturing: false,
-            snapshotting: Vec::new(),
+            waiters: Vec::new(),
         },
         close_at_ns: None,
-        out: Vec::new(),
+        outputs: Vec::new(),
     };
     let listen = options.listen;
     let dispatch = options.dispatch;
@@ -106,14 +106,14 @@ impl Parker {
 }
 
 /// A call that waits for a majority or a snapshot.
-struct Undecided {
+struct PendingCall {
     token: Token,
     deadline_ns: Option<u64>,
 }
 
 /// The last entries, for `ReadApplied`.
 struct History {
-    entries: VecDeque<Applied>,
+    entries: VecDeque<AppliedCommand>,
     bytes: usize,
     bytes_max: usize,
     /// How many entries to keep after a snapshot.
@@ -121,7 +121,7 @@ struct History {
 }
 
 impl History {
-    fn add(&mut self, entries: &[Applied]) {
+    fn add(&mut self, entries: &[AppliedCommand]) {
         for entry in entries.iter().filter(|_| self.bytes_max > 0) {
             self.bytes += entry.command.as_bytes().len();
             self.entries.push_back(entry.clone());
@@ -146,17 +146,17 @@ impl History {
 
 struct Echo {
     port: Port,
-    is_alone: bool,
+    is_single_member: bool,
     id: u64,
     /// Proposals that are not committed yet, because the application has too many entries to apply.
     waiting: VecDeque<Proposal>,
-    without_majority: Vec<Undecided>,
+    without_majority: Vec<PendingCall>,
     history: History,
     max_unapplied_bytes: usize,
     index: u64,
     snapshots: EchoSnapshots,
     close_at_ns: Option<u64>,
-    out: Vec<Completion>,
+    outputs: Vec<Completion>,
 }
 
 /// The snapshots of the echo's application.
@@ -164,10 +164,10 @@ struct EchoSnapshots {
     /// The snapshot to restore at the start.
     newest: Option<Arc<dyn SnapshotFile>>,
     captures: Captures,
-    store: Arc<Store>,
+    store: Arc<FolderStore>,
     is_capturing: bool,
     /// Calls that wait for the snapshot.
-    snapshotting: Vec<Undecided>,
+    waiters: Vec<PendingCall>,
 }
 
 impl Echo {
@@ -176,15 +176,15 @@ impl Echo {
         match bind(listen) {
             // The listener only reserves the address; no connection is accepted.
             Ok((_listener, address)) => {
-                tracing::info!(%address, members = if self.is_alone { 1 } else { 2 }, "the echo has started");
-                self.out.push(Completion::Listening { address });
-                self.out.extend(self.snapshots.newest.take().map(|file| Completion::Restore { file }));
-                self.lead();
+                tracing::info!(%address, members = if self.is_single_member { 1 } else { 2 }, "the echo has started");
+                self.outputs.push(Completion::Listening { address });
+                self.outputs.extend(self.snapshots.newest.take().map(|file| Completion::Restore { file }));
+                self.publish_leadership();
                 self.serve();
             }
             Err(error) => {
                 let message = format!("the address cannot be bound ({error}): name a free one of this machine");
-                self.stop(Some(Fatal::here(message)));
+                self.stop(Some(Fatal::new(message)));
             }
         }
     }
@@ -194,68 +194,68 @@ impl Echo {
         loop {
             self.port.inbox.take(&mut batch);
             let is_idle = batch.proposals.is_empty() && batch.requests.is_empty();
-            self.take(&mut batch);
+            self.handle_inbox(&mut batch);
             self.commit();
-            self.take_outcomes();
+            self.handle_snapshot_outcomes();
             self.expire();
             if self.close_at_ns.is_some_and(|at| self.is_drained() || at <= now_ns()) {
                 self.end();
                 return;
             }
-            self.port.completions.push(&mut self.out);
+            self.port.completions.push(&mut self.outputs);
             if is_idle {
                 Parker::sleep_until(self.next_deadline_ns());
             }
         }
     }
 
-    fn lead(&mut self) {
+    fn publish_leadership(&mut self) {
         let mut status = self.port.status.lock();
         status.term = TERM;
-        if self.is_alone {
+        if self.is_single_member {
             status.role = "leader";
             status.leader = Some(self.id);
             let leadership = Leadership { term: TERM, leader: Some(self.id), leading_from: Some(0) };
-            self.out.push(Completion::Leadership(leadership));
+            self.outputs.push(Completion::Leadership(leadership));
         }
     }
 
-    fn take(&mut self, batch: &mut InboxBatch) {
+    fn handle_inbox(&mut self, batch: &mut InboxBatch) {
         for proposal in batch.proposals.drain(..) {
             if proposal.command.header().kind == CommandKind::Coordination {
                 self.refuse(proposal.token, "the echo has no locks");
-            } else if self.is_alone {
+            } else if self.is_single_member {
                 self.waiting.push_back(proposal);
             } else {
-                self.without_majority.push(Undecided { token: proposal.token, deadline_ns: proposal.deadline_ns });
+                self.without_majority.push(PendingCall { token: proposal.token, deadline_ns: proposal.deadline_ns });
             }
         }
         for request in batch.requests.drain(..) {
             match request {
-                Request::ReadBarrier { token, .. } if self.is_alone => {
+                Request::ReadBarrier { token, .. } if self.is_single_member => {
                     self.commit();
-                    self.out.push(Completion::Ended(token, CallEnd::Barrier(self.index)));
+                    self.outputs.push(Completion::Ended(token, CallEnd::Barrier(self.index)));
                 }
                 Request::ReadBarrier { token, deadline_ns } => {
-                    self.without_majority.push(Undecided { token, deadline_ns })
+                    self.without_majority.push(PendingCall { token, deadline_ns })
                 }
                 Request::ReadApplied { token, after, max_bytes } => {
-                    let result = self.range(after, max_bytes);
-                    self.out.push(Completion::Range { token, result });
+                    let result = self.read_applied(after, max_bytes);
+                    self.outputs.push(Completion::Range { token, result });
                 }
                 Request::Snapshot { token, deadline_ns } => {
                     self.commit();
-                    self.snapshots.snapshotting.push(Undecided { token, deadline_ns });
+                    self.snapshots.waiters.push(PendingCall { token, deadline_ns });
                     if !std::mem::replace(&mut self.snapshots.is_capturing, true) {
                         let capture = self.snapshots.captures.begin(FIRST_GROUP, self.index, TERM, Vec::new());
-                        self.out.push(Completion::Capture(capture));
+                        self.outputs.push(Completion::Capture(capture));
                     }
                 }
-                Request::TransferLeader { token, .. } if self.is_alone => {
+                Request::TransferLeader { token, .. } if self.is_single_member => {
                     let reason = "the echo has no other node that could lead".into();
-                    self.out.push(Completion::Ended(token, CallEnd::Failed(Failure::Transfer { reason })));
+                    self.outputs.push(Completion::Ended(token, CallEnd::Failed(Failure::Transfer { reason })));
                 }
-                Request::Change { token, .. } if self.is_alone => {
+                Request::Change { token, .. } if self.is_single_member => {
                     self.refuse(token, "the echo has no members that could change");
                 }
                 Request::WatchClaim { token, .. } | Request::WatchHolders { token, .. } => {
@@ -264,14 +264,14 @@ impl Echo {
                 Request::Query { token, .. } => self.refuse(token, "the echo has no state to look at"),
                 Request::Locks { token, .. } => self.refuse(token, "the echo has no locks"),
                 Request::Alarm { .. }
-                | Request::Differs { .. }
+                | Request::ReportDifference { .. }
                 | Request::Follow
                 | Request::KeepSession
                 | Request::ApplicationAnswers(_) => {}
                 // The echo has no groups.
                 Request::OpenGroup { .. } | Request::OfferGroups { .. } | Request::Client(_) => {}
                 Request::TransferLeader { token, deadline_ns, .. } | Request::Change { token, deadline_ns, .. } => {
-                    self.without_majority.push(Undecided { token, deadline_ns });
+                    self.without_majority.push(PendingCall { token, deadline_ns });
                 }
                 #[cfg(test)]
                 Request::Unguarded(_) => {}
@@ -284,7 +284,7 @@ impl Echo {
     }
 
     fn refuse(&mut self, token: Token, reason: &str) {
-        self.out.push(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason: reason.into() })));
+        self.outputs.push(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason: reason.into() })));
     }
 
     fn commit(&mut self) {
@@ -299,17 +299,17 @@ impl Echo {
             proposal.command.set_time(time_ns, wall_ns);
             bytes += proposal.command.as_bytes().len();
             let token = Some(proposal.token);
-            entries.push(Applied { index: self.index, term: TERM, command: proposal.command, token });
+            entries.push(AppliedCommand { index: self.index, term: TERM, command: proposal.command, token });
         }
         self.history.add(&entries);
-        self.out.push(Completion::Apply { entries, through: self.index, bytes });
+        self.outputs.push(Completion::Apply { entries, through: self.index, bytes });
         let mut status = self.port.status.lock();
         (status.commit, status.applied, status.last_index) = (self.index, self.index, self.index);
         status.first_index = self.index + 1 - self.history.entries.len() as u64;
         status.timestamp_ns = time_ns;
     }
 
-    fn take_outcomes(&mut self) {
+    fn handle_snapshot_outcomes(&mut self) {
         for outcome in self.snapshots.captures.take_outcomes() {
             self.snapshots.is_capturing = false;
             let index = outcome.index;
@@ -319,8 +319,8 @@ impl Echo {
                 let _ = self.snapshots.store.retain(&[*file.name()]);
             }
             let failure = outcome.result.err().map(|reason| Failure::Snapshot { reason });
-            self.out.extend(self.snapshots.snapshotting.drain(..).map(
-                |Undecided { token, .. }| match failure.clone() {
+            self.outputs.extend(self.snapshots.waiters.drain(..).map(
+                |PendingCall { token, .. }| match failure.clone() {
                     None => Completion::Ended(token, CallEnd::Snapshot(index)),
                     Some(failure) => Completion::Ended(token, CallEnd::Failed(failure)),
                 },
@@ -328,7 +328,7 @@ impl Echo {
         }
     }
 
-    fn range(&self, after: u64, max_bytes: u64) -> Result<(Vec<Applied>, u64), u64> {
+    fn read_applied(&self, after: u64, max_bytes: u64) -> Result<(Vec<AppliedCommand>, u64), u64> {
         let first = self.index + 1 - self.history.entries.len() as u64;
         if after + 1 < first {
             return Err(first - 1);
@@ -339,7 +339,7 @@ impl Echo {
         for entry in self.history.entries.iter().skip(from).take_while(|entry| entry.index <= applied) {
             through = entry.index;
             bytes += entry.command.as_bytes().len() as u64;
-            entries.push(Applied { token: None, ..entry.clone() });
+            entries.push(AppliedCommand { token: None, ..entry.clone() });
             if bytes >= max_bytes {
                 break;
             }
@@ -348,48 +348,48 @@ impl Echo {
     }
 
     fn expire(&mut self) {
-        let calls = self.without_majority.iter().chain(&self.snapshots.snapshotting);
+        let calls = self.without_majority.iter().chain(&self.snapshots.waiters);
         if calls.filter_map(|call| call.deadline_ns).next().is_none() {
             return;
         }
         let now_ns = now_ns();
         for token in take_expired(&mut self.without_majority, now_ns) {
             let failure = Failure::TimedOutUnsent { reason: NO_MAJORITY.into() };
-            self.out.push(Completion::Ended(token, CallEnd::Failed(failure)));
+            self.outputs.push(Completion::Ended(token, CallEnd::Failed(failure)));
         }
-        for token in take_expired(&mut self.snapshots.snapshotting, now_ns) {
-            self.out.push(Completion::Ended(token, CallEnd::Failed(Failure::TimedOut)));
+        for token in take_expired(&mut self.snapshots.waiters, now_ns) {
+            self.outputs.push(Completion::Ended(token, CallEnd::Failed(Failure::TimedOut)));
         }
     }
 
     fn next_deadline_ns(&self) -> Option<u64> {
-        let calls = self.without_majority.iter().chain(&self.snapshots.snapshotting);
+        let calls = self.without_majority.iter().chain(&self.snapshots.waiters);
         calls.filter_map(|call| call.deadline_ns).chain(self.close_at_ns).min()
     }
 
     fn is_drained(&self) -> bool {
-        self.waiting.is_empty() && self.without_majority.is_empty() && self.snapshots.snapshotting.is_empty()
+        self.waiting.is_empty() && self.without_majority.is_empty() && self.snapshots.waiters.is_empty()
     }
 
     fn end(&mut self) {
         let waiting = self.waiting.drain(..).map(|proposal| proposal.token);
-        let without_majority = self.without_majority.drain(..).chain(self.snapshots.snapshotting.drain(..));
+        let without_majority = self.without_majority.drain(..).chain(self.snapshots.waiters.drain(..));
         let tokens = waiting.chain(without_majority.map(|call| call.token));
-        self.out.extend(tokens.map(|token| Completion::Ended(token, CallEnd::Failed(Failure::ClosedUnsent))));
+        self.outputs.extend(tokens.map(|token| Completion::Ended(token, CallEnd::Failed(Failure::ClosedUnsent))));
         self.stop(None);
     }
 
     fn stop(&mut self, fatal: Option<Fatal>) {
-        self.out.push(Completion::Stopped { fatal });
-        self.port.completions.push(&mut self.out);
+        self.outputs.push(Completion::Stopped { fatal });
+        self.port.completions.push(&mut self.outputs);
     }
 }
 
-fn take_expired(calls: &mut Vec<Undecided>, now_ns: u64) -> impl Iterator<Item = Token> {
-    let is_expired = |call: &Undecided| call.deadline_ns.is_some_and(|deadline| deadline <= now_ns);
-    let (late, rest): (Vec<_>, Vec<_>) = std::mem::take(calls).into_iter().partition(is_expired);
+fn take_expired(calls: &mut Vec<PendingCall>, now_ns: u64) -> impl Iterator<Item = Token> {
+    let is_expired = |call: &PendingCall| call.deadline_ns.is_some_and(|deadline| deadline <= now_ns);
+    let (expired, rest): (Vec<_>, Vec<_>) = std::mem::take(calls).into_iter().partition(is_expired);
     *calls = rest;
-    late.into_iter().map(|call| call.token)
+    expired.into_iter().map(|call| call.token)
 }
 
 fn bind(listen: Listen) -> std::io::Result<(TcpListener, SocketAddr)> {

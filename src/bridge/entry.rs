@@ -7,9 +7,9 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyTuple};
 
 use crate::engine::command::CommandKind;
-use crate::port::Applied;
+use crate::port::AppliedCommand;
 
-const NANOSECONDS: f64 = 1e9;
+const NANOS_PER_SECOND: f64 = 1e9;
 
 /// A committed command, as every node's state machine gets it. Entries are immutable and hashable, and can be compared
 /// and pickled.
@@ -44,22 +44,22 @@ pub struct Entry {
 
 impl Entry {
     /// Converts a command that the engine has committed.
-    pub fn from_applied(py: Python<'_>, applied: &Applied) -> Self {
+    pub fn from_applied(py: Python<'_>, applied: &AppliedCommand) -> Self {
         let header = applied.command.header();
         // State machines do not see whether a proposal had a key.
-        let kind = if header.kind.is_applications() { CommandKind::Application } else { header.kind };
+        let kind = if header.kind.is_for_application() { CommandKind::Application } else { header.kind };
         Self {
             index: applied.index,
             term: applied.term,
             data: PyBytes::new(py, applied.command.payload()).unbind(),
             timestamp_ns: header.timestamp_ns,
-            wall_time: (header.wall_ns != 0).then(|| header.wall_ns as f64 / NANOSECONDS),
+            wall_time: (header.wall_ns != 0).then(|| header.wall_ns as f64 / NANOS_PER_SECOND),
             kind: kind as u8,
         }
     }
 
     /// Whether this entry comes from `Node.propose`, and its replicated time is before `timestamp_ns`.
-    pub fn is_applications_before(&self, timestamp_ns: u64) -> bool {
+    pub fn is_application_entry_before(&self, timestamp_ns: u64) -> bool {
         self.kind == CommandKind::Application as u8 && self.timestamp_ns < timestamp_ns
     }
 
@@ -93,7 +93,7 @@ impl Entry {
     ) -> PyResult<Self> {
         let timestamp_ns = match timestamp_ns {
             Some(exact) => exact,
-            None if timestamp.is_finite() && timestamp >= 0.0 => (timestamp * NANOSECONDS).round() as u64,
+            None if timestamp.is_finite() && timestamp >= 0.0 => (timestamp * NANOS_PER_SECOND).round() as u64,
             None => {
                 return Err(PyValueError::new_err(format!(
                     "timestamp = {timestamp}: it must be a number of seconds, not negative"
@@ -110,7 +110,7 @@ impl Entry {
     /// difference between two timestamps has a meaning.
     #[getter]
     fn timestamp(&self) -> f64 {
-        self.timestamp_ns as f64 / NANOSECONDS
+        self.timestamp_ns as f64 / NANOS_PER_SECOND
     }
 
     /// Whether the other entry is the same in every field.
@@ -135,10 +135,10 @@ impl Entry {
     /// The arguments that make an equal entry, for pickle and copy.
     #[pyo3(signature = () -> "tuple[tuple[int, int, bytes], dict[str, int | float | None]]")]
     fn __getnewargs_ex__<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyTuple>, Bound<'py, PyDict>)> {
-        let named = PyDict::new(py);
-        named.set_item("timestamp_ns", self.timestamp_ns)?;
-        named.set_item("wall_time", self.wall_time)?;
-        named.set_item("kind", self.kind)?;
-        Ok(((self.index, self.term, &self.data).into_pyobject(py)?, named))
+        let keywords = PyDict::new(py);
+        keywords.set_item("timestamp_ns", self.timestamp_ns)?;
+        keywords.set_item("wall_time", self.wall_time)?;
+        keywords.set_item("kind", self.kind)?;
+        Ok(((self.index, self.term, &self.data).into_pyobject(py)?, keywords))
     }
 }

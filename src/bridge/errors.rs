@@ -6,8 +6,8 @@ use pyo3::exceptions::{PyKeyboardInterrupt, PySystemExit};
 use pyo3::import_exception;
 use pyo3::prelude::*;
 
-use super::state::Commitment;
-use crate::port::{Ended, Failure, Fatal};
+use super::state::PendingOutcome;
+use crate::port::{Exclusion, Failure, Fatal};
 
 import_exception!(aioraft._errors, RaftError);
 import_exception!(aioraft._errors, ConfigError);
@@ -56,8 +56,8 @@ pub fn of_proposal(failure: Failure) -> PyErr {
             ),
             index,
         )),
-        Failure::ClosedUnsent => closed(Some(false)),
-        Failure::Closed => closed(None),
+        Failure::ClosedUnsent => closed_error(Some(false)),
+        Failure::Closed => closed_error(None),
         Failure::Snapshot { reason } => SnapshotError::new_err(reason),
         Failure::Transfer { reason } => TransferError::new_err(reason),
     }
@@ -70,7 +70,8 @@ pub fn no_time_to_propose() -> PyErr {
     )
 }
 
-/// Whether an event loop stops and raises this exception if a callback raises it.
+/// Whether `error` is KeyboardInterrupt or SystemExit. If a callback raises one of them, the event loop stops and
+/// re-raises it.
 pub fn stops_event_loop(py: Python<'_>, error: &PyErr) -> bool {
     error.is_instance_of::<PyKeyboardInterrupt>(py) || error.is_instance_of::<PySystemExit>(py)
 }
@@ -178,24 +179,25 @@ pub fn of_start(py: Python<'_>, fatal: &Fatal) -> PyErr {
     if fatal.is_misconfigured {
         return ConfigError::new_err(fatal.message.clone());
     }
-    stopped(py, fatal, Commitment::NoProposal)
+    stopped_error(py, fatal, PendingOutcome::NoProposal)
 }
 
-/// The exception of a node that has stopped by itself. `committed` is false if the call was certainly not committed.
-pub fn fatal(reason: &Fatal, committed: Option<bool>) -> PyErr {
+/// The exception of a node that has stopped by itself. `committed` is `Some(false)` if the call was certainly not
+/// committed.
+pub fn fatal_error(reason: &Fatal, committed: Option<bool>) -> PyErr {
     let arguments = (reason.message.clone(), committed);
-    match reason.ended {
-        None => FatalError::new_err((arguments.0, arguments.1, reason.is_disk)),
-        Some(Ended::Removed) => RemovedError::new_err(arguments),
-        Some(Ended::Superseded) => SupersededError::new_err(arguments),
+    match reason.exclusion {
+        None => FatalError::new_err((arguments.0, arguments.1, reason.is_disk_failure)),
+        Some(Exclusion::Removed) => RemovedError::new_err(arguments),
+        Some(Exclusion::Superseded) => SupersededError::new_err(arguments),
     }
 }
 
 /// The exception of a call that was pending when the node stopped by itself.
-pub fn stopped(py: Python<'_>, reason: &Fatal, commitment: Commitment) -> PyErr {
-    let committed = (commitment == Commitment::NotCommitted).then_some(false);
-    let error = fatal(reason, committed);
-    if commitment == Commitment::NoProposal {
+pub fn stopped_error(py: Python<'_>, reason: &Fatal, commitment: PendingOutcome) -> PyErr {
+    let committed = (commitment == PendingOutcome::NotCommitted).then_some(false);
+    let error = fatal_error(reason, committed);
+    if commitment == PendingOutcome::NoProposal {
         if let Err(failed) = error.value(py).setattr("outcome", py.None()) {
             return failed;
         }
@@ -203,8 +205,9 @@ pub fn stopped(py: Python<'_>, reason: &Fatal, commitment: Commitment) -> PyErr 
     error
 }
 
-/// The exception of a call that was pending when the node was closed; `committed` as for `NodeClosedError`.
-pub fn closed(committed: Option<bool>) -> PyErr {
+/// The exception of a call that was pending when the node was closed. `committed` is `Some(false)` if the call never
+/// left the node, and `None` if its outcome is unknown.
+pub fn closed_error(committed: Option<bool>) -> PyErr {
     let message = match committed {
         Some(_) => "the node was closed before the call left it: nothing is committed",
         None => "the node was closed while the call was under way: a proposal may or may not be applied",

@@ -26,7 +26,7 @@ pub struct Futures {
 }
 
 impl Futures {
-    /// Prepares the futures of this event loop.
+    /// Looks up the functions with which this event loop's futures are created and resolved.
     pub fn new(event_loop: &Bound<'_, PyAny>) -> PyResult<Self> {
         let create = event_loop.getattr("create_future")?;
         let class = create.call0()?.get_type();
@@ -83,7 +83,7 @@ impl Futures {
             true => self.set_result.bind(py).call1((future, value)),
             false => future.call_method1("end", (value, py.None())),
         });
-        report(py, future, set);
+        report_set_error(py, future, set);
     }
 
     /// Resolves or fails `future`, unless its caller has cancelled it.
@@ -109,7 +109,7 @@ impl Futures {
             true => self.set_exception.bind(py).call1((future, error)),
             false => future.call_method1("end", (py.None(), error)),
         };
-        report(py, future, set);
+        report_set_error(py, future, set);
     }
 
     fn is_asyncio_future(&self, future: &Bound<'_, PyAny>) -> bool {
@@ -131,8 +131,8 @@ impl Futures {
 }
 
 /// Reports an error of `set_result` or `set_exception`, except for InvalidStateError: that means only that the caller
-/// has cancelled the future. Checking this before would cost one more Python call.
-fn report(py: Python<'_>, future: &Bound<'_, PyAny>, set: PyResult<Bound<'_, PyAny>>) {
+/// has cancelled the future. Checking for cancellation first would cost one more Python call.
+fn report_set_error(py: Python<'_>, future: &Bound<'_, PyAny>, set: PyResult<Bound<'_, PyAny>>) {
     if let Err(error) = set {
         if !error.is_instance_of::<InvalidStateError>(py) {
             error.write_unraisable(py, Some(future));

@@ -19,17 +19,17 @@ use super::group_rows::GroupRow;
 use super::lifecycle::Phase;
 use super::loop_waker::LoopWakerHandle;
 use crate::engine::command::{Command, CommandKind};
-use crate::engine::group_table::{check_texts, TableAction};
+use crate::engine::group_table::{check_kind_and_name, TableAction};
 use crate::ids::GroupId;
 use crate::port::{GroupListing, GroupOrder, Request};
 use crate::python::hints::FutureOf;
 use crate::transport::admin::groups::Filter;
 
-/// A group's id, kind and name, whether this node has a replica, and whether that is moving away. Kind and name are
-/// `None` for a removed group.
+/// A group's id, kind and name, whether this node has a replica, and whether that replica is moving away. Kind and name
+/// are `None` for a removed group.
 type ChangeRow = (GroupId, Option<String>, Option<String>, bool, bool);
 
-/// The numbers of `Core`s that have something to do.
+/// The groups that have completions to handle, by the numbers of their `Core`s ([`next_number`]).
 pub type WokenGroups = Mutex<BTreeSet<u64>>;
 
 /// The `Core`s of a node's groups.
@@ -41,21 +41,21 @@ pub struct GroupCores {
     /// other for long.
     last_served: AtomicU64,
     /// The callback of `Groups.follow`, for created and removed groups.
-    follower: OnceLock<Py<PyAny>>,
-    /// The changes from before `follower` was set.
-    missed: Mutex<Vec<ChangeRow>>,
+    on_change: OnceLock<Py<PyAny>>,
+    /// The changes that occurred before `on_change` was set.
+    buffered_changes: Mutex<Vec<ChangeRow>>,
 }
 
 impl GroupCores {
     /// Reports a created, moved or removed group to the callback of `Groups.follow`.
-    pub fn changed(&self, py: Python<'_>, change: ChangeRow) {
-        let Some(follower) = self.follower.get() else { return self.missed.lock().push(change) };
-        if let Err(error) = follower.call1(py, change) {
-            error.write_unraisable(py, Some(follower.bind(py)));
+    pub fn report_change(&self, py: Python<'_>, change: ChangeRow) {
+        let Some(on_change) = self.on_change.get() else { return self.buffered_changes.lock().push(change) };
+        if let Err(error) = on_change.call1(py, change) {
+            error.write_unraisable(py, Some(on_change.bind(py)));
         }
     }
 
-    /// Adds the `Core` of a group, which [`drain`] serves from now on.
+    /// Adds the `Core` of a group, which [`drain()`] serves from now on.
     pub fn add(&self, number: u64, core: Py<Core>) {
         self.cores.lock().insert(number, core);
     }
@@ -67,7 +67,7 @@ impl GroupCores {
 
     /// For the garbage collector.
     pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
-        self.follower.get().map_or(Ok(()), |follower| visit.call(follower))?;
+        self.on_change.get().map_or(Ok(()), |on_change| visit.call(on_change))?;
         // Skipping a locked `cores` is safe: the garbage collector sees fewer references, and so only collects less.
         self.cores.try_lock().map_or(Ok(()), |cores| cores.values().try_for_each(|core| visit.call(core)))
     }
@@ -78,8 +78,8 @@ impl GroupCores {
         drop(cores);
     }
 
-    /// The next group that has something to do. They take turns.
-    fn next(&self) -> Option<u64> {
+    /// Removes and returns the number of the next woken group, in round-robin order.
+    fn pop_woken(&self) -> Option<u64> {
         let (mut woken, last) = (self.woken.lock(), self.last_served.load(Ordering::Relaxed));
         let next = woken.range((Excluded(last), Unbounded)).next().or_else(|| woken.first()).copied()?;
         woken.remove(&next);
@@ -91,22 +91,22 @@ impl GroupCores {
 /// A new number for the `Core` of a group. It is not the group's id: if a replica moves away and back, its new `Core`
 /// can exist before the old one has stopped.
 pub fn next_number() -> u64 {
-    static BEGUN: AtomicU64 = AtomicU64::new(1);
-    BEGUN.fetch_add(1, Ordering::Relaxed)
+    static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
+    NEXT_NUMBER.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Handles the completions of the groups besides the first one, for about one `SLICE` in total. Returns only errors
 /// that the event loop must raise.
 pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
     let (py, core) = (this.py(), this.get());
-    let (groups, began) = (&core.groups, Instant::now());
+    let (groups, started) = (&core.groups, Instant::now());
     // Once the node has stopped, the event loop does not call this function again.
-    let is_last = core.state.lock().lifecycle.phase == Phase::Stopped;
+    let has_node_stopped = core.state.lock().lifecycle.phase == Phase::Stopped;
     let mut outcome = Ok(());
-    while let Some(group) = groups.next() {
+    while let Some(group) = groups.pop_woken() {
         let found = groups.cores.lock().get(&group).map(|core| core.clone_ref(py));
         if let Some(found) = found {
-            if is_last {
+            if has_node_stopped {
                 found.get().close_with(core);
             }
             outcome = drain::run(found.bind(py));
@@ -116,17 +116,17 @@ pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
                 outcome = outcome.and(Core::reap(found.bind(py)));
             }
         }
-        if outcome.is_err() || began.elapsed() >= SLICE && !is_last {
+        if outcome.is_err() || started.elapsed() >= SLICE && !has_node_stopped {
             break;
         }
     }
-    if is_last {
+    if has_node_stopped {
         // Some groups remain in `cores` if the driver ended before it opened them, or if an error ended the loop above.
         let reason = core.state.lock().lifecycle.failure.as_ref().map(|(reason, _)| reason.clone());
-        let left = std::mem::take(&mut *groups.cores.lock());
-        for left in left.into_values() {
-            left.get().end(py, reason.clone());
-            outcome = outcome.and(Core::reap(left.bind(py)));
+        let remaining = std::mem::take(&mut *groups.cores.lock());
+        for group in remaining.into_values() {
+            group.get().end(py, reason.clone());
+            outcome = outcome.and(Core::reap(group.bind(py)));
         }
     } else if !groups.woken.lock().is_empty() {
         core.waker.wake();
@@ -156,9 +156,9 @@ impl Groups {
     fn follow(&self, py: Python<'_>, follower: Py<PyAny>) -> PyResult<()> {
         let core = self.core.get();
         core.check_loop(py)?;
-        core.groups.follower.get_or_init(|| follower);
-        let missed = std::mem::take(&mut *core.groups.missed.lock());
-        missed.into_iter().for_each(|change| core.groups.changed(py, change));
+        core.groups.on_change.get_or_init(|| follower);
+        let buffered_changes = std::mem::take(&mut *core.groups.buffered_changes.lock());
+        buffered_changes.into_iter().for_each(|change| core.groups.report_change(py, change));
         Ok(())
     }
 
@@ -166,7 +166,7 @@ impl Groups {
     /// `replicas` members; 0 means all.
     #[pyo3(signature = (kind: "str", replicas: "int"))]
     fn offer(&self, py: Python<'_>, kind: String, replicas: u64) -> PyResult<()> {
-        self.core.get().running(py)?.inbox.request(Request::OfferGroups { kind, replicas });
+        self.core.get().running_port(py)?.inbox.request(Request::OfferGroups { kind, replicas });
         Ok(())
     }
 
@@ -175,7 +175,7 @@ impl Groups {
     /// empty or longer than 255 bytes.
     #[pyo3(signature = (kind: "str", name: "str", replicas: "int" = 0))]
     fn create<'py>(&self, py: Python<'py>, kind: String, name: String, replicas: u64) -> PyResult<FutureOf<'py, u64>> {
-        check_texts(&kind, &name).map_err(PyValueError::new_err)?;
+        check_kind_and_name(&kind, &name).map_err(PyValueError::new_err)?;
         self.propose(py, &TableAction::Create { kind, name, replicas })
     }
 
@@ -205,7 +205,7 @@ impl Groups {
         };
         let core = self.core.get();
         let port = core.port_for_call(py)?;
-        core.call(py, Call::Range, |token| {
+        core.call(py, Call::Read, |token| {
             port.inbox.list_groups(GroupListing { token, filter: Filter { kind, name }, order, most });
         })
     }
@@ -226,11 +226,11 @@ impl Groups {
         snapshots: bool,
     ) -> PyResult<Py<Core>> {
         let node = self.core.get();
-        let port = node.running(py)?;
+        let port = node.running_port(py)?;
         let number = next_number();
         let waker = Arc::new(node.waker_of_group(number));
         let event_loop = node.futures.event_loop(py);
-        let mut core = Core::idle(
+        let mut core = Core::new_unstarted(
             event_loop,
             Arc::clone(&node.settings),
             node.identity.node_id,
@@ -262,7 +262,7 @@ impl Groups {
 
 impl Groups {
     fn propose<'py>(&self, py: Python<'py>, action: &TableAction) -> PyResult<FutureOf<'py, u64>> {
-        self.core.get().decide(py, Command::of(CommandKind::Group, &action.encode()), 0)
+        self.core.get().propose_coordination(py, Command::of(CommandKind::Group, &action.encode()), 0)
     }
 }
 
@@ -275,7 +275,7 @@ mod tests {
         let groups = GroupCores::default();
         groups.woken.lock().extend([1, 2, 3]);
         let mut served = Vec::new();
-        while let Some(next) = groups.next() {
+        while let Some(next) = groups.pop_woken() {
             served.push(next);
             if served.len() < 6 {
                 groups.woken.lock().insert(1);

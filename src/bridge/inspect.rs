@@ -13,7 +13,7 @@ use crate::engine::membership::Membership;
 use crate::engine::{NodeId, FIRST_GROUP};
 use crate::node::identity::NodeRecord;
 use crate::node::peer_record::PeerRecord;
-use crate::python::hints::{dict, Figures};
+use crate::python::hints::{dict, AnyDict};
 use crate::storage::snapshot::{FileState, FileView};
 
 /// Return what a data directory contains, under the keys of `aioraft._cli._data_dir.Report`. Private: use `aioraft
@@ -24,10 +24,10 @@ use crate::storage::snapshot::{FileState, FileView};
 /// not a data directory or cannot be read; damage is part of the report.
 #[pyfunction]
 #[pyo3(signature = (data_dir: "str", group: "tuple[str, str] | None" = None))]
-pub fn inspect<'py>(py: Python<'py>, data_dir: PathBuf, group: Option<GroupName>) -> PyResult<Figures<'py>> {
+pub fn inspect<'py>(py: Python<'py>, data_dir: PathBuf, group: Option<GroupName>) -> PyResult<AnyDict<'py>> {
     let report = py.detach(|| crate::driver::inspect::inspect(&data_dir, group.as_ref()));
     let report = report.map_err(|error| RaftError::new_err(error.to_string()))?;
-    Ok(Figures(to_dict(py, &report)?))
+    Ok(AnyDict(to_dict(py, &report)?))
 }
 
 /// Return "id", "cluster", "identity" and "stage" of the node to which a data directory belongs, or None if no node has
@@ -37,13 +37,13 @@ pub fn inspect<'py>(py: Python<'py>, data_dir: PathBuf, group: Option<GroupName>
 /// FatalError if it cannot be read.
 #[pyfunction]
 #[pyo3(signature = (data_dir: "str"))]
-pub fn recorded<'py>(py: Python<'py>, data_dir: PathBuf) -> PyResult<Option<Figures<'py>>> {
-    let record = py.detach(|| crate::driver::inspect::recorded(&data_dir));
+pub fn recorded<'py>(py: Python<'py>, data_dir: PathBuf) -> PyResult<Option<AnyDict<'py>>> {
+    let record = py.detach(|| crate::driver::inspect::stored_node_record(&data_dir));
     let record = record.map_err(|error| match error.is_misconfiguration() {
         true => ConfigError::new_err(error.to_string()),
         false => FatalError::new_err(error.to_string()),
     })?;
-    record.map(|record| node_to_dict(py, &record).map(Figures)).transpose()
+    record.map(|record| node_to_dict(py, &record).map(AnyDict)).transpose()
 }
 
 fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>> {
@@ -66,11 +66,11 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
         membership: dict!(py, {
             snapshot: snapshot_members.transpose()?,
             committed: committed_members.transpose()?,
-            members: membership.map(|membership| details_to_list(py, membership)).transpose()?,
+            members: membership.map(|membership| member_details_to_list(py, membership)).transpose()?,
             retired: membership.map(|membership| membership.retired.intervals().to_vec()),
             incarnation: membership.map(|membership| membership.incarnation),
         }),
-        sessions: replicated.map(|replicated| replicated.sessions.figures()),
+        sessions: replicated.map(|replicated| replicated.sessions.statuses()),
         timestamp_ns: replicated.map(|replicated| replicated.timestamp_ns),
         snapshots: report.snapshots.iter().map(|file| file_to_dict(py, file)).collect::<PyResult<Vec<_>>>()?,
         guard: report.guard.as_ref().map(|guard| guard_to_dict(py, guard)).transpose()?,
@@ -133,7 +133,7 @@ fn members_to_dict<'py>(py: Python<'py>, index: u64, conf: &ConfState) -> PyResu
     }))
 }
 
-fn details_to_list<'py>(py: Python<'py>, membership: &Membership) -> PyResult<Vec<Bound<'py, PyDict>>> {
+fn member_details_to_list<'py>(py: Python<'py>, membership: &Membership) -> PyResult<Vec<Bound<'py, PyDict>>> {
     let members = membership.members.iter().map(|(id, member)| {
         Ok(dict!(py, {
             id: id,
@@ -150,19 +150,22 @@ fn file_to_dict<'py>(py: Python<'py>, file: &FileView) -> PyResult<Bound<'py, Py
         file: &file.file,
         group: (file.group != FIRST_GROUP).then_some(file.group),
         state: match file.state {
-            FileState::Whole => "whole",
+            FileState::Complete => "whole",
             FileState::Receiving => "receiving",
             FileState::Writing => "writing",
         },
         index: file.index,
         term: file.term,
         bytes: file.bytes,
-        named: file.is_named,
+        named: file.is_in_use,
         problem: file.problem.as_deref(),
     }))
 }
 
-fn guard_to_dict<'py>(py: Python<'py>, GuardReport { guard, found }: &GuardReport) -> PyResult<Bound<'py, PyDict>> {
+fn guard_to_dict<'py>(
+    py: Python<'py>,
+    GuardReport { guard, found_batch: found }: &GuardReport,
+) -> PyResult<Bound<'py, PyDict>> {
     Ok(dict!(py, { period_ms: guard.period.as_millis(), durable_batch: guard.sequence, found_batch: found }))
 }
 

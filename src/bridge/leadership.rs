@@ -3,7 +3,7 @@
 use crate::engine::NodeId;
 use crate::port::Leadership;
 
-/// (version, term, leader, leading term).
+/// (version, term, leader, leading term). The leading term is `None` unless this node counts as leading.
 pub type LeadershipView = (u64, u64, Option<NodeId>, Option<u64>);
 
 /// The last known leadership. A new leader counts as leading only after its application has applied everything that was
@@ -11,10 +11,11 @@ pub type LeadershipView = (u64, u64, Option<NodeId>, Option<u64>);
 #[derive(Debug, Default)]
 pub struct ObservedLeadership {
     newest: Leadership,
-    shown: (u64, Option<NodeId>, Option<u64>),
+    /// The term, the leader and the leading term, as [`Self::view`] returns them.
+    visible: (u64, Option<NodeId>, Option<u64>),
     version: u64,
-    resigned: bool,
-    /// The last leader, and how often it has changed.
+    has_resigned: bool,
+    /// The last known leader. It stays set while there is no leader, so that a re-election counts as no change.
     last_leader: Option<NodeId>,
     leader_changes: u64,
 }
@@ -33,11 +34,11 @@ impl ObservedLeadership {
     /// Sets the application's applied index. Returns whether [`Self::view`] has changed.
     pub fn refresh(&mut self, applied: u64) -> bool {
         let caught_up = self.newest.leading_from.is_some_and(|from| from <= applied);
-        let leading = (caught_up && !self.resigned).then_some(self.newest.term);
-        let shown = (self.newest.term, self.newest.leader, leading);
-        let changed = shown != self.shown;
+        let leading = (caught_up && !self.has_resigned).then_some(self.newest.term);
+        let visible = (self.newest.term, self.newest.leader, leading);
+        let changed = visible != self.visible;
         if changed {
-            self.shown = shown;
+            self.visible = visible;
             self.version += 1;
         }
         changed
@@ -46,7 +47,7 @@ impl ObservedLeadership {
     /// The node is closing: from now on the application does not act as the leader. Returns whether [`Self::view`] has
     /// changed.
     pub fn resign(&mut self, applied: u64) -> bool {
-        self.resigned = true;
+        self.has_resigned = true;
         self.refresh(applied)
     }
 
@@ -57,10 +58,10 @@ impl ObservedLeadership {
 
     /// What `Core.leadership` returns.
     pub fn view(&self) -> LeadershipView {
-        (self.version, self.shown.0, self.shown.1, self.shown.2)
+        (self.version, self.visible.0, self.visible.1, self.visible.2)
     }
 
-    /// How often the leader has changed, including the first one.
+    /// How often the leader has changed. The first leader counts as a change.
     pub fn leader_changes(&self) -> u64 {
         self.leader_changes
     }
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_leads_only_once_the_application_has_caught_up() {
+    fn a_node_leads_only_once_the_application_has_caught_up() {
         let mut leadership = ObservedLeadership::default();
         assert!(leadership.set(Leadership { term: 3, leader: Some(1), leading_from: Some(10) }, 9));
         assert_eq!(leadership.view(), (1, 3, Some(1), None));
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_elected_again_is_no_other() {
+    fn a_reelection_is_not_a_change_of_the_leader() {
         let mut leadership = ObservedLeadership::default();
         let changes = [Some(1), None, Some(1), Some(2), Some(2), None, Some(1)].map(|leader| {
             leadership.set(Leadership { term: 1, leader, leading_from: None }, 0);

@@ -12,7 +12,7 @@ use super::errors;
 use super::futures::Future;
 use super::owner::ForeignThread;
 use super::start::Start;
-use super::state::Commitment;
+use super::state::PendingOutcome;
 use crate::port::{Fatal, Request};
 use crate::python::exit::PythonCall;
 
@@ -22,7 +22,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to check whether the driver's thread has ended.
 const JOIN_INTERVAL_S: f64 = 0.001;
 
-/// The phases of a node's life.
+/// The phases of a node's lifecycle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
     /// Not started.
@@ -30,13 +30,14 @@ pub enum Phase {
     New,
     /// Its driver runs.
     Running,
-    /// It is ending: the node was closed, the state machine failed, or, for a group, its node has ended.
+    /// The node is ending, because it was closed or its state machine failed. A group also enters this phase when its
+    /// node has ended.
     Closing,
     /// Its driver has ended.
     Stopped,
 }
 
-/// A node's life, and the calls that wait for its next phase.
+/// A node's current phase, and the calls that wait for its next phase.
 #[derive(Default)]
 pub struct Lifecycle {
     /// The current phase.
@@ -49,7 +50,7 @@ pub struct Lifecycle {
     pub start_waiter: Option<Future>,
     /// Calls of `close`, until the driver's thread has ended.
     pub close_waiters: Vec<Future>,
-    /// When the time for closing is over. From then on committed entries are not applied.
+    /// When the `drain` timeout of `close` expires. From then on committed entries are not applied.
     pub drain_until: Option<Instant>,
     /// Until when to wait for the end of the driver's thread.
     pub join_until: Option<Instant>,
@@ -69,7 +70,7 @@ pub enum Refusal {
 
 impl Lifecycle {
     /// Whether calls are accepted.
-    pub fn admit(&self) -> Result<(), Refusal> {
+    pub fn check_running(&self) -> Result<(), Refusal> {
         match (self.phase, &self.failure) {
             (Phase::Running, None) => Ok(()),
             (_, Some((reason, _))) => Err(Refusal::Failed(reason.clone())),
@@ -79,7 +80,7 @@ impl Lifecycle {
     }
 
     /// The role of a node that has ended; `None` before.
-    pub fn last_role(&self) -> Option<&'static str> {
+    pub fn final_role(&self) -> Option<&'static str> {
         match (self.phase, &self.failure) {
             (_, Some(_)) => Some("stopped"),
             (Phase::Stopped, None) => Some("closed"),
@@ -94,8 +95,8 @@ impl Core {
         let _call = PythonCall::begin();
         let py = this.py();
         let event_loop = self.futures.event_loop(py);
-        // The loop runs a reader in a copy of the context in which `add_reader` was called. Calls by the waker's thread
-        // need such a copy too.
+        // The loop runs a reader in a copy of the context in which `add_reader` was called. If the waker uses a thread
+        // instead, its calls of `_drain` need their own copy of that context.
         let context = py.import("contextvars")?.call_method0("copy_context")?;
         self.context.get_or_init(|| context.unbind());
         let Some(fd) = self.waker.fd() else { return Ok(()) };
@@ -110,12 +111,17 @@ impl Core {
         }
     }
 
-    /// Makes `event_loop` call `_drain` once, through its method `how`.
-    pub(super) fn call_drain(&self, this: &Bound<'_, Self>, event_loop: &Bound<'_, PyAny>, how: &str) -> PyResult<()> {
+    /// Makes `event_loop` call `_drain` once, through its method `method_name`.
+    pub(super) fn call_drain(
+        &self,
+        this: &Bound<'_, Self>,
+        event_loop: &Bound<'_, PyAny>,
+        method_name: &str,
+    ) -> PyResult<()> {
         let _call = PythonCall::begin();
         let keywords = PyDict::new(this.py());
         keywords.set_item("context", self.context.get())?;
-        event_loop.call_method(how, (this.getattr("_drain")?,), Some(&keywords))?;
+        event_loop.call_method(method_name, (this.getattr("_drain")?,), Some(&keywords))?;
         Ok(())
     }
 
@@ -132,7 +138,7 @@ impl Core {
     }
 
     /// Asks the driver to end after it has taken everything that was proposed.
-    pub(super) fn ask_to_close(&self, drain: Duration) {
+    pub(super) fn request_close(&self, drain: Duration) {
         self.flush();
         if let Some(port) = self.port.get() {
             port.inbox.request(Request::Close { drain });
@@ -142,8 +148,8 @@ impl Core {
     /// Stops this node because its state machine failed: every call fails now, and the driver is asked to end.
     pub(super) fn fail(&self, py: Python<'_>, message: String, cause: Option<PyErr>) {
         self.log_stop(py, &message, cause.as_ref());
-        self.fail_all(py, Some((Fatal::here(message), cause)));
-        self.ask_to_close(Duration::ZERO);
+        self.fail_all(py, Some((Fatal::new(message), cause)));
+        self.request_close(Duration::ZERO);
         let mut state = self.state.lock();
         if state.lifecycle.phase == Phase::Running {
             state.lifecycle.phase = Phase::Closing;
@@ -156,19 +162,19 @@ impl Core {
         if cause.is_some_and(|cause| errors::stops_event_loop(py, cause)) {
             return;
         }
-        let who = match &self.identity.group_name {
+        let subject = match &self.identity.group_name {
             Some(group) => format!("this node's copy of {group}"),
             None => self.name(),
         };
-        let arguments = ("%s has stopped: %s", who, message);
+        let arguments = ("%s has stopped: %s", subject, message);
         self.logs.loggers.error(py, "node", arguments, ("node", self.identity.node_id), cause);
     }
 
     /// Handles the driver's last completion.
-    pub(super) fn stopped_by(&self, py: Python<'_>, fatal: Option<Fatal>) {
+    pub(super) fn handle_stopped(&self, py: Python<'_>, fatal: Option<Fatal>) {
         if let Some(fatal) = &fatal {
-            let starting = self.state.lock().lifecycle.start_waiter.take();
-            if let Some(future) = starting {
+            let start_waiter = self.state.lock().lifecycle.start_waiter.take();
+            if let Some(future) = start_waiter {
                 self.futures.fail(py, future.bind(py), errors::of_start(py, fatal));
             }
         }
@@ -200,7 +206,7 @@ impl Core {
     /// Fails all pending calls except `close`, and stores why.
     fn fail_all(&self, py: Python<'_>, failure: Option<(Fatal, Option<PyErr>)>) {
         let failure = failure.map(|(reason, cause)| {
-            let error = errors::fatal(&reason, None);
+            let error = errors::fatal_error(&reason, None);
             error.set_cause(py, cause);
             (reason, error.into_value(py))
         });
@@ -217,7 +223,7 @@ impl Core {
         let captures = std::mem::take(&mut state.capture_room_waiters);
         drop(state);
         drop(unused);
-        let cause = self.cause(py);
+        let cause = self.failure_cause(py);
         // Fail each snapshot that waits for room, then wake the task that writes it.
         for (capture, future) in captures {
             capture.get().abandon();
@@ -225,18 +231,18 @@ impl Core {
         }
         let error = |commitment| match &reason {
             Some(reason) => {
-                let error = errors::stopped(py, reason, commitment);
+                let error = errors::stopped_error(py, reason, commitment);
                 error.set_cause(py, cause.as_ref().map(|cause| cause.clone_ref(py)));
                 error
             }
-            None => errors::closed((commitment != Commitment::Unknown).then_some(false)),
+            None => errors::closed_error((commitment != PendingOutcome::Unknown).then_some(false)),
         };
         for (future, commitment) in futures {
             self.futures.fail(py, future.bind(py), error(commitment));
         }
         for list in lists {
             let fill = |result: Option<Py<PyAny>>| {
-                result.unwrap_or_else(|| error(Commitment::Unknown).into_value(py).into_any())
+                result.unwrap_or_else(|| error(PendingOutcome::Unknown).into_value(py).into_any())
             };
             let results: Vec<_> = list.results.into_iter().map(fill).collect();
             self.futures.resolve(py, list.future.bind(py), results);
@@ -260,20 +266,20 @@ impl Core {
         let (py, core) = (this.py(), this.get());
         let mut state = core.state.lock();
         let has_ended = state.lifecycle.thread.as_ref().is_none_or(JoinHandle::is_finished);
-        let is_late = state.lifecycle.join_until.is_some_and(|until| Instant::now() >= until);
-        if !has_ended && !is_late {
+        let has_timed_out = state.lifecycle.join_until.is_some_and(|until| Instant::now() >= until);
+        if !has_ended && !has_timed_out {
             drop(state);
             return core.reap_later(this);
         }
         let thread = state.lifecycle.thread.take();
-        let closers = std::mem::take(&mut state.lifecycle.close_waiters);
+        let close_waiters = std::mem::take(&mut state.lifecycle.close_waiters);
         drop(state);
         if let (Some(thread), true) = (thread, has_ended) {
             // The driver has sent its last completion, so even a panic after that changes nothing.
             let _ = thread.join();
         }
         core.logs.emit(py, usize::MAX);
-        core.futures.resolve_all(py, closers);
+        core.futures.resolve_all(py, close_waiters);
         Ok(())
     }
 

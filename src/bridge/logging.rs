@@ -1,7 +1,7 @@
 //! Passes tracing and slog events to Python's `logging`.
 //!
-//! Any thread may log. A record below Python's level costs one atomic load. Others wait in a bounded queue until the
-//! event loop's thread passes them to the logger `aioraft.<subsystem>`.
+//! Any thread may log. A record below Python's level costs one atomic load. All other records wait in a bounded queue
+//! until the event loop's thread passes them to the logger `aioraft.<subsystem>`.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -18,24 +18,25 @@ use tracing::subscriber::Interest;
 
 use super::loop_waker::LoopWaker;
 use crate::clock;
-use crate::python::logging::{of_slog, LogRecord, Loggers, Value};
+use crate::python::logging::{record_from_slog, LogRecord, Loggers, Value};
 
 /// The maximum number of records in the queue; further ones are counted and dropped.
 const CAPACITY: usize = 1_000;
 
 /// The shortest time between two reads of the levels of Python's loggers.
-const REFRESH: Duration = Duration::from_millis(100);
+const LEVEL_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Loggers whose levels are read. All other loggers use the level of the last one.
+/// The loggers whose levels are read from Python. Records of any other logger are filtered by the level of the last
+/// one, `aioraft`.
 const SUBSYSTEMS: [&str; 7] = ["client", "driver", "engine", "raft", "storage", "transport", "aioraft"];
 
 /// Records that the event loop has not handled yet.
 pub struct LogQueue {
     records: Mutex<VecDeque<LogRecord>>,
     dropped: AtomicU64,
-    is_awaited: AtomicBool,
+    is_wake_pending: AtomicBool,
     thresholds: [AtomicU8; SUBSYSTEMS.len()],
-    refreshed: Mutex<Option<Instant>>,
+    last_refresh: Mutex<Option<Instant>>,
     waker: Arc<LoopWaker>,
     node_id: u64,
 }
@@ -50,20 +51,20 @@ impl LogQueue {
         Self {
             records: Mutex::default(),
             dropped: AtomicU64::new(0),
-            is_awaited: AtomicBool::new(false),
+            is_wake_pending: AtomicBool::new(false),
             thresholds: std::array::from_fn(|_| AtomicU8::new(u8::MAX)),
-            refreshed: Mutex::default(),
+            last_refresh: Mutex::default(),
             waker,
             node_id,
         }
     }
 
     /// Whether Python's logger for `target` is enabled for `level`.
-    pub fn wants(&self, target: &str, level: u8) -> bool {
+    pub fn is_enabled_for(&self, target: &str, level: u8) -> bool {
         level >= self.thresholds[subsystem_position(target)].load(Ordering::Relaxed)
     }
 
-    /// Queues a record. If it has no field `node`, adds one with this queue's node in front.
+    /// Queues a record. If it has no field `node`, inserts this queue's node id as its first field.
     fn push(&self, mut record: LogRecord) {
         if record.fields.iter().all(|(name, _)| name != "node") {
             record.fields.insert(0, (Cow::Borrowed("node"), Value::Uint(self.node_id)));
@@ -76,14 +77,14 @@ impl LogQueue {
         }
         records.push_back(record);
         drop(records);
-        if !self.is_awaited.swap(true, Ordering::AcqRel) {
+        if !self.is_wake_pending.swap(true, Ordering::AcqRel) {
             self.waker.wake();
         }
     }
 
     /// Acknowledges the wake-up. Call this before the last check of the queue.
     pub fn acknowledge(&self) {
-        self.is_awaited.store(false, Ordering::Release);
+        self.is_wake_pending.store(false, Ordering::Release);
     }
 
     /// Whether no record waits.
@@ -121,15 +122,15 @@ pub struct Logs {
 }
 
 impl Logs {
-    /// Reads the levels of Python's loggers, at most once in [`REFRESH`].
+    /// Reads the levels of Python's loggers, at most once in [`LEVEL_REFRESH_INTERVAL`].
     pub fn refresh_levels(&self, py: Python<'_>) {
         let now = Instant::now();
         {
-            let mut refreshed = self.queue.refreshed.lock();
-            if refreshed.is_some_and(|last| now.duration_since(last) < REFRESH) {
+            let mut last_refresh = self.queue.last_refresh.lock();
+            if last_refresh.is_some_and(|last| now.duration_since(last) < LEVEL_REFRESH_INTERVAL) {
                 return;
             }
-            *refreshed = Some(now);
+            *last_refresh = Some(now);
         }
         for (name, threshold) in SUBSYSTEMS.iter().zip(&self.queue.thresholds) {
             let level =
@@ -186,7 +187,7 @@ impl tracing::Subscriber for Subscriber {
     }
 
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
-        metadata.is_event() && self.0.wants(subsystem(metadata.target()), tracing_level(*metadata.level()))
+        metadata.is_event() && self.0.is_enabled_for(subsystem(metadata.target()), tracing_level(*metadata.level()))
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
@@ -199,13 +200,13 @@ impl tracing::Subscriber for Subscriber {
 
     fn event(&self, event: &tracing::Event<'_>) {
         let metadata = event.metadata();
-        let mut collected = Collected::default();
-        event.record(&mut collected);
+        let mut collector = FieldCollector::default();
+        event.record(&mut collector);
         self.0.push(LogRecord {
             level: tracing_level(*metadata.level()),
             target: subsystem(metadata.target()).to_owned(),
-            message: collected.message,
-            fields: collected.fields,
+            message: collector.message,
+            fields: collector.fields,
             file: metadata.file().map(Cow::Borrowed),
             line: metadata.line().unwrap_or(0),
             wall_ns: clock::wall_ns(),
@@ -218,12 +219,12 @@ impl tracing::Subscriber for Subscriber {
 }
 
 #[derive(Default)]
-struct Collected {
+struct FieldCollector {
     message: String,
     fields: Vec<(Cow<'static, str>, Value)>,
 }
 
-impl Collected {
+impl FieldCollector {
     fn put(&mut self, field: &Field, value: Value) {
         if field.name() == "message" {
             self.message = value.to_string();
@@ -233,7 +234,7 @@ impl Collected {
     }
 }
 
-impl Visit for Collected {
+impl Visit for FieldCollector {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.put(field, Value::Text(format!("{value:?}")));
     }
@@ -281,15 +282,15 @@ impl slog::Drain for RaftDrain {
 
     fn log(&self, record: &slog::Record<'_>, values: &slog::OwnedKVList) -> Result<(), slog::Never> {
         let level = slog_level(record.level());
-        if !self.0.wants(RAFT, level) {
+        if !self.0.is_enabled_for(RAFT, level) {
             return Ok(());
         }
-        self.0.push(of_slog(RAFT, level, record, values));
+        self.0.push(record_from_slog(RAFT, level, record, values));
         Ok(())
     }
 
     fn is_enabled(&self, level: slog::Level) -> bool {
-        self.0.wants(RAFT, slog_level(level))
+        self.0.is_enabled_for(RAFT, slog_level(level))
     }
 }
 
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_counted() {
+    fn records_beyond_the_capacity_are_dropped_and_counted() {
         let queue = queue(0);
         tracing::subscriber::with_default(Subscriber(Arc::clone(&queue)), || {
             for number in 0..CAPACITY + 5 {

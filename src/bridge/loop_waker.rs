@@ -23,7 +23,7 @@ pub struct LoopWaker {
 }
 
 enum Target {
-    /// With a file descriptor for `loop.add_reader`, which is readable while the waker is set.
+    /// A file descriptor for `loop.add_reader`, which is readable while the waker is set.
     Descriptor(Descriptor),
     /// For a group: the number of its `Core`, and the node's waker and set of woken groups. The node's `_drain` handles
     /// the completions of the groups in that set.
@@ -95,7 +95,7 @@ impl LoopWaker {
     }
 }
 
-/// The waker, as the driver gets it.
+/// Wraps a [`LoopWaker`] as the [`Wake`] trait object that the driver takes.
 pub struct LoopWakerHandle(pub Arc<LoopWaker>);
 
 impl Wake for LoopWakerHandle {
@@ -135,8 +135,8 @@ impl WakerThread {
 
 fn run_thread(thread: &WakerThread, event_loop: Py<PyAny>, target: Py<PyAny>) {
     while thread.wait() {
-        // None if the interpreter is exiting; an error if the loop is closed or the target is gone. Both end the
-        // thread.
+        // `called` is `None` if the interpreter is exiting, and an error if the loop is closed or the `Core` is gone.
+        // The thread ends in both cases.
         let called = attach(|py| -> PyResult<()> {
             let target = target.bind(py).call0()?.cast_into::<Core>()?;
             target.get().call_drain(&target, event_loop.bind(py), "call_soon_threadsafe")

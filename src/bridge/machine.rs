@@ -18,8 +18,8 @@ use super::entry::Entry;
 use super::errors::ApplyError;
 use crate::engine::command::CommandKind;
 use crate::port::capture;
-use crate::port::Applied;
-use crate::storage::snapshot::{Form, SnapshotFile};
+use crate::port::AppliedCommand;
+use crate::storage::snapshot::{SnapshotFile, SnapshotForm};
 use crate::transport::client::messages::ANSWER_BYTES_MAX;
 
 /// The maximum number of entries in one call of `apply_batch`: enough to spread the cost of a transaction, few enough
@@ -30,8 +30,8 @@ pub const BATCH: usize = 256;
 pub struct Machine {
     object: Py<PyAny>,
     // `apply` or `apply_batch`.
-    call: Py<PyAny>,
-    shortcut: Option<Shortcut>,
+    apply_method: Py<PyAny>,
+    fast_path: Option<FastPath>,
     /// Whether one call applies several entries.
     pub is_batch: bool,
     // `aioraft._snapshots`
@@ -44,9 +44,10 @@ pub struct Machine {
     pub group: Option<String>,
 }
 
-/// Saves a Python call if `Machine::object` is a `ComparedMachine`. Until the next comparison of the state is due, that
-/// wrapper only forwards the entries of `Node.propose`. So they go directly to the user's own `apply`.
-struct Shortcut {
+/// Saves a Python call if `Machine::object` is a `ComparedMachine`, the wrapper with which nodes periodically compare
+/// their states. Until the next comparison is due, the wrapper only forwards the entries of `Node.propose`. So these
+/// entries go directly to the user's own `apply`.
+struct FastPath {
     apply: Py<PyAny>,
     /// A copy of `ComparedMachine.copies.due_ns`, which changes only in the wrapper's `apply` and `restore`.
     due_ns: AtomicU64,
@@ -66,16 +67,16 @@ pub struct ApplyFailed {
 impl Machine {
     /// Calls `object.apply`, or `object.apply_batch` if `is_batch`.
     pub fn new(object: &Bound<'_, PyAny>, is_batch: bool) -> PyResult<Self> {
-        let call = object.getattr(if is_batch { "apply_batch" } else { "apply" })?.unbind();
+        let apply_method = object.getattr(if is_batch { "apply_batch" } else { "apply" })?.unbind();
         let coroutine = object.py().import("collections.abc")?.getattr("Coroutine")?.unbind();
         let snapshots = object.py().import("aioraft._snapshots")?.unbind();
         let outcomes = object.py().import("aioraft._outcomes")?.unbind();
         let apply = if is_batch { None } else { object.getattr_opt("own_apply")? };
-        let shortcut = apply.map(|apply| Shortcut { apply: apply.unbind(), due_ns: AtomicU64::new(0) });
+        let fast_path = apply.map(|apply| FastPath { apply: apply.unbind(), due_ns: AtomicU64::new(0) });
         Ok(Self {
             object: object.clone().unbind(),
-            call,
-            shortcut,
+            apply_method,
+            fast_path,
             is_batch,
             snapshots,
             outcomes,
@@ -99,8 +100,8 @@ impl Machine {
         self.limit_length(&self.outcomes.bind(py).call_method1(method, (value,))?)
     }
 
-    /// Does what `_outcomes.of_result` does if the value can be encoded, without running Python code. Every node encodes
-    /// the result of each command of a client.
+    /// Does what `_outcomes.of_result` does if the value can be encoded, without running Python code. Speed matters
+    /// here, because every node encodes the result of each command of a client.
     fn encode_directly(&self, value: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
         static ENCODER: PyOnceLock<(Vec<u8>, Py<PyAny>)> = PyOnceLock::new();
         let py = value.py();
@@ -123,28 +124,28 @@ impl Machine {
 
     /// Two phrases for an error message: what the failure has stopped, and what the user must start again. A failure in
     /// a group stops only that group.
-    fn stopped(&self) -> (String, &'static str) {
+    fn stop_phrases(&self) -> (String, &'static str) {
         match &self.group {
             Some(group) => (format!("this node's copy of {group} has stopped"), "the node"),
             None => ("this node has stopped".into(), "it"),
         }
     }
 
-    fn not_applied(&self, py: Python<'_>, method: &str, index: u64, error: PyErr) -> ApplyFailed {
-        let (stopped, it) = self.stopped();
+    fn not_applied_error(&self, py: Python<'_>, method: &str, index: u64, error: PyErr) -> ApplyFailed {
+        let (stopped, to_restart) = self.stop_phrases();
         let message = format!(
             "{method} raised {} for index {index}, which other replicas might not raise; the entry is not applied here \
-             and {stopped}: remove the cause and start {it} again",
+             and {stopped}: remove the cause and start {to_restart} again",
             describe(py, &error)
         );
         ApplyFailed { message, cause: Some(error) }
     }
 
-    fn not_converted(&self, index: u64, error: PyErr) -> ApplyFailed {
-        let (stopped, it) = self.stopped();
+    fn not_converted_error(&self, index: u64, error: PyErr) -> ApplyFailed {
+        let (stopped, to_restart) = self.stop_phrases();
         let message = format!(
-            "the entry at index {index} could not be converted for apply, so {stopped}: see the cause, and start {it} \
-             again"
+            "the entry at index {index} could not be converted for apply, so {stopped}: see the cause, and start \
+             {to_restart} again"
         );
         ApplyFailed { message, cause: Some(error) }
     }
@@ -155,9 +156,11 @@ impl Machine {
         let question = PyBytes::new(py, question);
         let answer = self.outcomes.bind(py).call_method1("ask", (&self.object, kind as u8, question));
         answer.and_then(|answer| self.limit_length(&answer)).map_err(|cause| {
-            let (stopped, it) = self.stopped();
-            let message =
-                format!("a query raised {}, so {stopped}: remove the cause and start {it} again", describe(py, &cause));
+            let (stopped, to_restart) = self.stop_phrases();
+            let message = format!(
+                "a query raised {}, so {stopped}: remove the cause and start {to_restart} again",
+                describe(py, &cause)
+            );
             ApplyFailed { message, cause: Some(cause) }
         })
     }
@@ -168,30 +171,30 @@ impl Machine {
     /// exceptions leave the entry unapplied instead: those that depend on the replica (no memory, no stack, a failed
     /// system call, or an exception group with one of these), and those not meant for `apply` (KeyboardInterrupt). If
     /// `apply` returns an awaitable, the result is a TypeError, because no replica awaits it.
-    pub fn apply<'py>(&self, py: Python<'py>, applied: &Applied) -> Result<ApplyOutcome<'py>, ApplyFailed> {
+    pub fn apply<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<ApplyOutcome<'py>, ApplyFailed> {
         let entry = Bound::new(py, Entry::from_applied(py, applied))
-            .map_err(|error| self.not_converted(applied.index, error))?;
-        let is_plain =
-            |shortcut: &&Shortcut| entry.get().is_applications_before(shortcut.due_ns.load(Ordering::Relaxed));
-        let returned = match self.shortcut.as_ref().filter(is_plain) {
-            Some(shortcut) => shortcut.apply.bind(py).call1((entry,)),
+            .map_err(|error| self.not_converted_error(applied.index, error))?;
+        let may_bypass =
+            |fast_path: &&FastPath| entry.get().is_application_entry_before(fast_path.due_ns.load(Ordering::Relaxed));
+        let returned = match self.fast_path.as_ref().filter(may_bypass) {
+            Some(fast_path) => fast_path.apply.bind(py).call1((entry,)),
             None => {
-                let returned = self.call.bind(py).call1((entry,));
-                self.read_due(py);
+                let returned = self.apply_method.bind(py).call1((entry,));
+                self.refresh_due_time(py);
                 returned
             }
         };
         match returned {
             Ok(value) if is_awaitable(&value) => Ok(Err(self.refuse_awaitable("apply", &value))),
             Ok(value) => Ok(Ok(value)),
-            Err(error) if is_result(py, &error) => Ok(Err(error)),
-            Err(error) => Err(self.not_applied(py, "apply", applied.index, error)),
+            Err(error) if is_deterministic(py, &error) => Ok(Err(error)),
+            Err(error) => Err(self.not_applied_error(py, "apply", applied.index, error)),
         }
     }
 
-    /// Reads when the next comparison is due. After an error, no entry takes the shortcut until the next reading.
-    fn read_due(&self, py: Python<'_>) {
-        if let Some(Shortcut { due_ns, .. }) = &self.shortcut {
+    /// Reads when the next comparison is due. After an error, no entry takes the fast path until this is called again.
+    fn refresh_due_time(&self, py: Python<'_>) {
+        if let Some(FastPath { due_ns, .. }) = &self.fast_path {
             let read = self.object.bind(py).getattr(intern!(py, "copies"));
             let read = read.and_then(|copies| copies.getattr(intern!(py, "due_ns"))?.extract());
             due_ns.store(read.unwrap_or(0), Ordering::Relaxed);
@@ -199,34 +202,42 @@ impl Machine {
     }
 
     /// Applies several entries. Returns one result for each.
-    pub fn apply_batch<'py>(&self, py: Python<'py>, batch: &[Applied]) -> Result<Vec<ApplyOutcome<'py>>, ApplyFailed> {
+    pub fn apply_batch<'py>(
+        &self,
+        py: Python<'py>,
+        batch: &[AppliedCommand],
+    ) -> Result<Vec<ApplyOutcome<'py>>, ApplyFailed> {
         let first = batch.first().map_or(0, |applied| applied.index);
         let entries = batch.iter().map(|applied| Entry::from_applied(py, applied));
-        let entries = PyList::new(py, entries.collect::<Vec<_>>()).map_err(|error| self.not_converted(first, error))?;
-        let returned =
-            self.call.bind(py).call1((entries,)).map_err(|error| self.not_applied(py, "apply_batch", first, error))?;
+        let entries =
+            PyList::new(py, entries.collect::<Vec<_>>()).map_err(|error| self.not_converted_error(first, error))?;
+        let returned = self
+            .apply_method
+            .bind(py)
+            .call1((entries,))
+            .map_err(|error| self.not_applied_error(py, "apply_batch", first, error))?;
         if is_awaitable(&returned) {
             let error = self.refuse_awaitable("apply_batch", &returned);
-            return Err(self.not_applied(py, "apply_batch", first, error));
+            return Err(self.not_applied_error(py, "apply_batch", first, error));
         }
         let outcomes = returned.try_iter().and_then(Iterator::collect::<PyResult<Vec<_>>>);
-        let outcomes = outcomes.map_err(|error| self.not_applied(py, "apply_batch", first, error))?;
+        let outcomes = outcomes.map_err(|error| self.not_applied_error(py, "apply_batch", first, error))?;
         if outcomes.len() != batch.len() {
-            let (found, wanted) = (outcomes.len(), batch.len());
-            let (stopped, it) = self.stopped();
+            let (found, expected) = (outcomes.len(), batch.len());
+            let (stopped, to_restart) = self.stop_phrases();
             let message = format!(
-                "apply_batch returned {found} results for {wanted} entries from index {first}, so it is unknown to \
+                "apply_batch returned {found} results for {expected} entries from index {first}, so it is unknown to \
                  which entries they belong, and {stopped}: make it return one result or exception for each entry, and \
-                 start {it} again"
+                 start {to_restart} again"
             );
             return Err(ApplyFailed { message, cause: None });
         }
-        let mut sorted = Vec::with_capacity(outcomes.len());
+        let mut results = Vec::with_capacity(outcomes.len());
         for (outcome, applied) in outcomes.into_iter().zip(batch) {
-            sorted.push(if outcome.is_instance_of::<PyBaseException>() {
+            results.push(if outcome.is_instance_of::<PyBaseException>() {
                 let error = PyErr::from_value(outcome);
-                if !is_result(py, &error) {
-                    return Err(self.not_applied(py, "apply_batch", applied.index, error));
+                if !is_deterministic(py, &error) {
+                    return Err(self.not_applied_error(py, "apply_batch", applied.index, error));
                 }
                 Err(error)
             } else if is_awaitable(&outcome) {
@@ -235,7 +246,7 @@ impl Machine {
                 Ok(outcome)
             });
         }
-        Ok(sorted)
+        Ok(results)
     }
 
     /// Takes a snapshot of the applied state. `capture` gets the snapshot, or the reason why it failed. Returns only
@@ -248,22 +259,22 @@ impl Machine {
 
     /// Replaces the state with the one in `file`. If that fails, the node must stop.
     pub fn restore(&self, py: Python<'_>, file: Arc<dyn SnapshotFile>) -> Result<(), ApplyFailed> {
-        let (index, is_chunked) = (file.head().index, file.head().form == Form::Chunks);
+        let (index, is_chunked) = (file.head().index, file.head().form == SnapshotForm::Chunks);
         let restored = Bound::new(py, Chunks::new(file.chunks())).map(|chunks| {
             let restored = self.snapshots.bind(py).call_method1("restore", (&self.object, &chunks, is_chunked));
             (restored.err(), chunks.get().close())
         });
-        self.read_due(py);
-        let (stopped, it) = self.stopped();
+        self.refresh_due_time(py);
+        let (stopped, to_restart) = self.stop_phrases();
         let (message, cause) = match restored {
             Ok((None, None)) => return Ok(()),
-            Ok((cause, Some(damage))) => {
-                (format!("the snapshot of index {index} cannot be restored, so {stopped}: {damage}"), cause)
+            Ok((cause, Some(read_error))) => {
+                (format!("the snapshot of index {index} cannot be restored, so {stopped}: {read_error}"), cause)
             }
             Ok((Some(error), None)) | Err(error) => {
                 let message = format!(
                     "restore raised {} for the snapshot of index {index}, and without that state {stopped}: remove the \
-                     cause and start {it} again",
+                     cause and start {to_restart} again",
                     describe(py, &error)
                 );
                 (message, Some(error))
@@ -289,8 +300,8 @@ impl Machine {
     /// For the garbage collector.
     pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(&self.object)?;
-        visit.call(self.shortcut.as_ref().map(|shortcut| &shortcut.apply))?;
-        visit.call(&self.call)
+        visit.call(self.fast_path.as_ref().map(|fast_path| &fast_path.apply))?;
+        visit.call(&self.apply_method)
     }
 }
 
@@ -312,7 +323,7 @@ fn describe(py: Python<'_>, error: &PyErr) -> String {
 }
 
 /// Whether `error` is the same on every replica. For an exception group, this must hold for all exceptions in it.
-fn is_result(py: Python<'_>, error: &PyErr) -> bool {
+fn is_deterministic(py: Python<'_>, error: &PyErr) -> bool {
     let mut to_check = vec![error.value(py).clone().into_any()];
     while let Some(error) = to_check.pop() {
         if !error.is_instance_of::<PyException>()
@@ -323,9 +334,9 @@ fn is_result(py: Python<'_>, error: &PyErr) -> bool {
             return false;
         }
         if error.is_instance_of::<PyBaseExceptionGroup>() {
-            let held = error.getattr("exceptions").and_then(|held| held.try_iter()?.collect::<PyResult<Vec<_>>>());
-            let Ok(held) = held else { return false };
-            to_check.extend(held);
+            let inner = error.getattr("exceptions").and_then(|inner| inner.try_iter()?.collect::<PyResult<Vec<_>>>());
+            let Ok(inner) = inner else { return false };
+            to_check.extend(inner);
         }
     }
     true

@@ -13,7 +13,7 @@ use crate::transport::snapshots::Progress;
 pub struct ApplicationMetrics {
     /// Counters of calls.
     pub calls: CallStats,
-    /// Pending proposals.
+    /// The number of pending proposals.
     pub pending: usize,
     /// The bytes of the pending proposals.
     pub pending_bytes: usize,
@@ -31,7 +31,7 @@ pub struct ApplicationMetrics {
     pub unapplied_bytes: usize,
 }
 
-/// All figures, in the shape of `aioraft.Metrics`. A histogram is (bounds, counts, sum), in seconds.
+/// All metrics, in the shape of `aioraft.Metrics`. A histogram is (bounds, counts, sum), in seconds.
 pub fn to_dict<'py>(
     py: Python<'py>,
     status: &Status,
@@ -40,8 +40,8 @@ pub fn to_dict<'py>(
     let (driver, calls) = (&status.measured, &application.calls);
     let clients = &driver.for_clients;
     let limits = PyDict::new(py);
-    for ((_, name), (here, there)) in LIMITS.iter().zip(calls.refusals.iter().zip(driver.refusals)) {
-        limits.set_item(name, here + there)?;
+    for ((_, name), (in_bridge, in_driver)) in LIMITS.iter().zip(calls.refusals.iter().zip(driver.refusals)) {
+        limits.set_item(name, in_bridge + in_driver)?;
     }
     let peers = status.peers.iter().map(|peer| peer_to_dict(py, status, peer)).collect::<PyResult<Vec<_>>>()?;
     Ok(dict!(py, {
@@ -53,7 +53,7 @@ pub fn to_dict<'py>(
             pending: application.pending,
             pending_bytes: application.pending_bytes,
             waiting: application.waiting,
-            latency: histogram(py, &calls.latency.and(&clients.latency))?,
+            latency: histogram(py, &calls.latency.merged(&clients.latency))?,
         }),
         reads: dict!(py, {
             answered: calls.answered,

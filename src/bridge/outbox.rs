@@ -20,7 +20,7 @@ pub struct Outbox {
 
 /// What the caller of [`Outbox::put`] must do.
 #[derive(Debug)]
-pub enum Next {
+pub enum OutboxAction {
     /// Nothing: a flush is scheduled.
     Wait,
     /// Schedule a flush on the event loop.
@@ -33,27 +33,28 @@ pub enum Next {
 
 impl Outbox {
     /// Adds a proposal.
-    pub fn put(&mut self, proposal: Proposal) -> Next {
+    pub fn put(&mut self, proposal: Proposal) -> OutboxAction {
         if self.is_batching {
             self.batch.push(proposal);
             return if self.batch.len() < BATCH_MAX {
-                Next::Wait
+                OutboxAction::Wait
             } else {
-                Next::SendAll(std::mem::take(&mut self.batch))
+                OutboxAction::SendAll(std::mem::take(&mut self.batch))
             };
         }
-        // The first proposal since the last drain may be the only one. A second one shows that there are more.
+        // The first proposal since the last `Core._drain` may be the only one, so it is sent at once. A second proposal
+        // starts a batch.
         if !std::mem::replace(&mut self.has_sent_one, true) {
-            return Next::Send(proposal);
+            return OutboxAction::Send(proposal);
         }
         self.is_batching = true;
         self.batch.push(proposal);
-        Next::Schedule
+        OutboxAction::Schedule
     }
 
     /// Adds a proposal of another thread to the current batch. If there is no batch, or it is full, returns the
     /// proposal, which the caller must send.
-    pub fn join(&mut self, proposal: Proposal) -> Option<Proposal> {
+    pub fn add_to_batch(&mut self, proposal: Proposal) -> Option<Proposal> {
         if !self.is_batching || self.batch.len() + 1 >= BATCH_MAX {
             return Some(proposal);
         }
@@ -61,9 +62,9 @@ impl Outbox {
         None
     }
 
-    /// Called at the end of a drain. `expects_more` says that the drain has resolved several futures. Returns whether
-    /// the caller must schedule a flush.
-    pub fn drained(&mut self, expects_more: bool) -> bool {
+    /// Called at the end of `Core._drain`. `expects_more` is true if that call has resolved several futures. Returns
+    /// whether the caller must schedule a flush.
+    pub fn after_drain(&mut self, expects_more: bool) -> bool {
         self.has_sent_one = false;
         expects_more && !std::mem::replace(&mut self.is_batching, true)
     }
@@ -86,35 +87,35 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_proposal_goes_out_at_once() {
+    fn a_single_proposal_is_sent_at_once() {
         let mut outbox = Outbox::default();
         for token in 0..3 {
-            assert!(matches!(outbox.put(proposal(token)), Next::Send(sent) if sent.token == token));
-            assert!(!outbox.drained(false));
+            assert!(matches!(outbox.put(proposal(token)), OutboxAction::Send(sent) if sent.token == token));
+            assert!(!outbox.after_drain(false));
         }
     }
 
     #[test]
-    fn the_second_since_the_last_drain_starts_a_batch() {
+    fn the_second_proposal_since_the_last_drain_starts_a_batch() {
         let mut outbox = Outbox::default();
-        assert!(matches!(outbox.put(proposal(0)), Next::Send(_)));
-        assert!(matches!(outbox.put(proposal(1)), Next::Schedule));
-        assert!(matches!(outbox.put(proposal(2)), Next::Wait));
-        assert!(!outbox.drained(true), "a flush is on its way already");
-        assert!(outbox.join(proposal(3)).is_none());
+        assert!(matches!(outbox.put(proposal(0)), OutboxAction::Send(_)));
+        assert!(matches!(outbox.put(proposal(1)), OutboxAction::Schedule));
+        assert!(matches!(outbox.put(proposal(2)), OutboxAction::Wait));
+        assert!(!outbox.after_drain(true), "a flush is on its way already");
+        assert!(outbox.add_to_batch(proposal(3)).is_none());
         assert_eq!(outbox.flush().iter().map(|batch| batch.token).collect::<Vec<_>>(), [1, 2, 3]);
-        assert!(outbox.join(proposal(4)).is_some(), "there is no batch");
-        assert!(matches!(outbox.put(proposal(3)), Next::Send(_)));
+        assert!(outbox.add_to_batch(proposal(4)).is_some(), "there is no batch");
+        assert!(matches!(outbox.put(proposal(3)), OutboxAction::Send(_)));
     }
 
     #[test]
-    fn what_follows_a_drain_of_several_is_one_batch() {
+    fn proposals_after_a_drain_that_resolved_several_futures_are_one_batch() {
         let mut outbox = Outbox::default();
-        assert!(outbox.drained(true));
+        assert!(outbox.after_drain(true));
         for token in 1..BATCH_MAX as u64 {
-            assert!(matches!(outbox.put(proposal(token)), Next::Wait));
+            assert!(matches!(outbox.put(proposal(token)), OutboxAction::Wait));
         }
-        assert!(matches!(outbox.put(proposal(0)), Next::SendAll(all) if all.len() == BATCH_MAX));
+        assert!(matches!(outbox.put(proposal(0)), OutboxAction::SendAll(all) if all.len() == BATCH_MAX));
         assert!(outbox.flush().is_empty());
     }
 }

@@ -48,15 +48,16 @@ pub fn watch_forks(py: Python<'_>) -> PyResult<()> {
     if !os.hasattr("register_at_fork")? {
         return Ok(());
     }
-    let begin = PyCFunction::new_closure(py, None, None, |_: &Bound<'_, PyTuple>, _: Option<&Bound<'_, PyDict>>| {
-        FORKS.fetch_add(1, Ordering::Relaxed);
-        crate::python::exit::forget_calls();
-        let files = DATA_DIRS.lock().iter().flat_map(|dir| inherited::files_in(dir)).collect::<Vec<_>>();
-        // If the system gives no list of descriptors, they stay open until the child ends.
-        let _ = inherited::release_files(files);
-    })?;
+    let after_fork =
+        PyCFunction::new_closure(py, None, None, |_: &Bound<'_, PyTuple>, _: Option<&Bound<'_, PyDict>>| {
+            FORKS.fetch_add(1, Ordering::Relaxed);
+            crate::python::exit::reset_after_fork();
+            let files = DATA_DIRS.lock().iter().flat_map(|dir| inherited::files_in(dir)).collect::<Vec<_>>();
+            // If the system gives no list of descriptors, they stay open until the child ends.
+            let _ = inherited::release_files(files);
+        })?;
     let arguments = PyDict::new(py);
-    arguments.set_item("after_in_child", begin)?;
+    arguments.set_item("after_in_child", after_fork)?;
     os.call_method("register_at_fork", (), Some(&arguments))?;
     Ok(())
 }
@@ -67,14 +68,14 @@ pub fn watch_forks(py: Python<'_>) -> PyResult<()> {
 /// The module's classes and exceptions are objects of the first interpreter, and interpreters must not share objects.
 pub fn claim_interpreter(py: Python<'_>) -> PyResult<()> {
     // SAFETY: the thread is attached to an interpreter, as `py` shows, so there is a current one.
-    let here = unsafe { ffi::PyInterpreterState_GetID(ffi::PyInterpreterState_Get()) };
-    if here < 0 {
+    let current = unsafe { ffi::PyInterpreterState_GetID(ffi::PyInterpreterState_Get()) };
+    if current < 0 {
         return Err(PyErr::fetch(py));
     }
-    match INTERPRETER.compare_exchange(NO_INTERPRETER, here, Ordering::Relaxed, Ordering::Relaxed) {
-        Err(first) if first != here => Err(PyImportError::new_err(format!(
+    match INTERPRETER.compare_exchange(NO_INTERPRETER, current, Ordering::Relaxed, Ordering::Relaxed) {
+        Err(first) if first != current => Err(PyImportError::new_err(format!(
             "only one interpreter of a process can use aioraft, and interpreter {first} has imported it; this is \
-             interpreter {here}: import it only in interpreter {first}, or use a separate process"
+             interpreter {current}: import it only in interpreter {first}, or use a separate process"
         ))),
         _ => Ok(()),
     }
@@ -97,17 +98,17 @@ pub enum ForeignThread {
 }
 
 impl Owner {
-    /// The thread that runs this.
+    /// The calling thread.
     pub fn current() -> Self {
         Self { thread: THREAD.with(|here| std::ptr::from_ref(here) as usize), forks: FORKS.load(Ordering::Relaxed) }
     }
 
     /// Checks that the current thread is the owner.
     pub fn check(&self) -> Result<(), ForeignThread> {
-        let here = Self::current();
-        if here.forks != self.forks {
+        let caller = Self::current();
+        if caller.forks != self.forks {
             Err(ForeignThread::Process)
-        } else if here.thread != self.thread {
+        } else if caller.thread != self.thread {
             Err(ForeignThread::Thread)
         } else {
             Ok(())

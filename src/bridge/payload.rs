@@ -9,7 +9,7 @@ use super::errors::ProposalTooLargeError;
 use crate::engine::command::{Command, CommandKind, KEY_LEN};
 
 /// Checks the kind of a proposal. See [`super::entry::Entry`].
-pub fn kind(number: u8) -> PyResult<CommandKind> {
+pub fn parse_kind(number: u8) -> PyResult<CommandKind> {
     let known = [CommandKind::Application, CommandKind::Object, CommandKind::Note]
         .into_iter()
         .find(|kind| *kind as u8 == number);
@@ -27,7 +27,7 @@ pub enum Prefix<'a> {
 
 impl Prefix<'_> {
     /// Copies `bytes` into a command that begins with this prefix.
-    fn with(self, bytes: &[u8]) -> Command {
+    fn to_command(self, bytes: &[u8]) -> Command {
         match self {
             Self::Kind(kind) => Command::of(kind, bytes),
             Self::Key(key) => Command::of(CommandKind::Keyed, &[key, bytes].concat()),
@@ -36,10 +36,10 @@ impl Prefix<'_> {
 }
 
 /// Checks the length of an idempotency key.
-pub fn key(block: &[u8]) -> PyResult<&[u8; KEY_LEN]> {
-    block
+pub fn parse_key(bytes: &[u8]) -> PyResult<&[u8; KEY_LEN]> {
+    bytes
         .try_into()
-        .map_err(|_| PyValueError::new_err(format!("a key of {} bytes: it must have {KEY_LEN}", block.len())))
+        .map_err(|_| PyValueError::new_err(format!("a key of {} bytes: it must have {KEY_LEN}", bytes.len())))
 }
 
 /// Copies `data` (bytes, or an object with a buffer of bytes) into a command.
@@ -47,11 +47,11 @@ pub fn copy(data: &Bound<'_, PyAny>, prefix: Prefix<'_>, max_entry_bytes: u64) -
     if let Ok(bytes) = data.cast::<PyBytes>() {
         let bytes = bytes.as_bytes();
         check_size(bytes.len(), max_entry_bytes)?;
-        return Ok(prefix.with(bytes));
+        return Ok(prefix.to_command(bytes));
     }
-    let buffer = PyBuffer::<u8>::get(data).map_err(|_| wrong_type(data))?;
+    let buffer = PyBuffer::<u8>::get(data).map_err(|_| wrong_type_error(data))?;
     check_size(buffer.len_bytes(), max_entry_bytes)?;
-    Ok(prefix.with(&buffer.to_vec(data.py())?))
+    Ok(prefix.to_command(&buffer.to_vec(data.py())?))
 }
 
 fn check_size(size: usize, max_entry_bytes: u64) -> PyResult<()> {
@@ -64,7 +64,7 @@ fn check_size(size: usize, max_entry_bytes: u64) -> PyResult<()> {
     Ok(())
 }
 
-fn wrong_type(data: &Bound<'_, PyAny>) -> PyErr {
+fn wrong_type_error(data: &Bound<'_, PyAny>) -> PyErr {
     let found = data.get_type().name().map_or_else(|_| "another type".to_owned(), |name| name.to_string());
     let remedy = match found.as_str() {
         "memoryview" => "this one has items of another type: cast it first, with .cast(\"B\")",

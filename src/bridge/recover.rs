@@ -7,7 +7,7 @@ use pyo3::types::PyDict;
 
 use super::errors::RaftError;
 use crate::driver::recover::{preview, recover as recover_directory, Recovery};
-use crate::python::hints::Figures;
+use crate::python::hints::AnyDict;
 
 /// Make the node of a data directory the only member of its cluster. With `foresee`, change nothing, and return what
 /// this would do. A copy of the directory is kept in the folder `copies`; with None, beside the directory. The result
@@ -21,7 +21,7 @@ pub fn recover<'py>(
     data_dir: PathBuf,
     foresee: bool,
     copies: Option<PathBuf>,
-) -> PyResult<Figures<'py>> {
+) -> PyResult<AnyDict<'py>> {
     let done = py.detach(|| match foresee {
         true => preview(&data_dir),
         false => recover_directory(&data_dir, copies.as_deref()),
@@ -38,5 +38,5 @@ pub fn recover<'py>(
     dict.set_item("last_wall_ns", (last_wall_ns > 0).then_some(last_wall_ns))?;
     dict.set_item("groups_without_copy", groups_without_copy)?;
     dict.set_item("copy", copy.map(|copy| copy.display().to_string()))?;
-    Ok(Figures(dict))
+    Ok(AnyDict(dict))
 }

@@ -9,7 +9,7 @@ use super::chunks::Chunks;
 use super::errors::{ConfigError, RaftError};
 use crate::driver::restore::{restore as restore_into, Founder, Restored};
 use crate::engine::NodeId;
-use crate::python::hints::Figures;
+use crate::python::hints::AnyDict;
 use crate::storage::snapshot::backup;
 
 /// Write the state in the backup `file` into an empty directory, for the only member of a new cluster. Return what
@@ -25,11 +25,11 @@ pub fn restore<'py>(
     data_dir: PathBuf,
     id: NodeId,
     cluster: String,
-) -> PyResult<Figures<'py>> {
+) -> PyResult<AnyDict<'py>> {
     let founder = Founder { id, cluster };
     let done = py.detach(|| restore_into(&file, &data_dir, &founder));
     let Restored { index, begin, former, groups, groups_without_copy } =
-        done.map_err(|error| match error.is_of_directory() {
+        done.map_err(|error| match error.is_directory_error() {
             true => ConfigError::new_err(error.to_string()),
             false => RaftError::new_err(error.to_string()),
         })?;
@@ -41,7 +41,7 @@ pub fn restore<'py>(
     dict.set_item("former", former)?;
     dict.set_item("groups", groups)?;
     dict.set_item("groups_without_copy", groups_without_copy)?;
-    Ok(Figures(dict))
+    Ok(AnyDict(dict))
 }
 
 /// Check every byte of a backup, and return the chunks of the application's state in the first group. With `other`,

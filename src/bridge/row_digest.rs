@@ -10,7 +10,7 @@ use pyo3::types::{PyBytes, PyDict, PyList};
 #[derive(Clone, Default)]
 pub struct RowDigest {
     sum: i128,
-    moment: i128,
+    weighted_sum: i128,
 }
 
 #[pymethods]
@@ -31,7 +31,7 @@ impl RowDigest {
         let number = row_number(key)?;
         let change = i128::from(checksum(number, after)) - i128::from(checksum(number, before));
         self.sum += change;
-        self.moment += i128::from(number) * change;
+        self.weighted_sum += i128::from(number) * change;
         Ok(())
     }
 
@@ -43,7 +43,7 @@ impl RowDigest {
 
     /// Return the sum of the rows' checksums, and the sum of each checksum times its row's number.
     fn numbers(&self) -> (i128, i128) {
-        (self.sum, self.moment)
+        (self.sum, self.weighted_sum)
     }
 
     #[pyo3(signature = (_memo: "dict[int, Any]"))]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 
 use super::errors::ConfigError;
-use super::start::{AdminFrom, Files, Rights, Tuning};
+use super::start::{AdminFrom, Rights, TlsFiles, Tuning};
 
 /// The fields of `Config` that Rust code needs.
 pub struct Settings {
@@ -31,8 +31,8 @@ impl Settings {
                 max_uncommitted_bytes: config.getattr("max_uncommitted_bytes")?.extract()?,
                 max_unapplied_bytes: config.getattr("max_unapplied_bytes")?.extract()?,
                 entry_cache_bytes: config.getattr("entry_cache_bytes")?.extract()?,
-                snapshot_entries: count_or_never(config, "snapshot_entries")?,
-                snapshot_bytes: count_or_never(config, "snapshot_bytes")?,
+                snapshot_entries: count_or_max(config, "snapshot_entries")?,
+                snapshot_bytes: count_or_max(config, "snapshot_bytes")?,
                 snapshot_trail: config.getattr("snapshot_trail")?.extract()?,
                 log_bytes: config.getattr("log_bytes")?.extract()?,
                 snapshot_rate: config.getattr("snapshot_rate")?.extract()?,
@@ -52,20 +52,20 @@ impl Settings {
 }
 
 /// A count, or u64::MAX for None.
-fn count_or_never(config: &Bound<'_, PyAny>, field: &str) -> PyResult<u64> {
+fn count_or_max(config: &Bound<'_, PyAny>, field: &str) -> PyResult<u64> {
     let value: Option<u64> = config.getattr(field)?.extract()?;
     Ok(value.unwrap_or(u64::MAX))
 }
 
 /// Reads an `aioraft.TLS`.
-pub fn tls_files(tls: &Bound<'_, PyAny>) -> PyResult<Files> {
+pub fn tls_files(tls: &Bound<'_, PyAny>) -> PyResult<TlsFiles> {
     let path = |field| tls.getattr(field)?.extract::<Option<PathBuf>>();
     let anonymous = match tls.getattr("anonymous")?.extract::<Option<String>>()?.as_deref() {
         Some("client") => Rights::CLIENT,
         Some("read-only") => Rights::READ_ONLY,
         _ => Rights::NONE,
     };
-    Ok(Files { cert: path("cert")?, key: path("key")?, ca: tls.getattr("ca")?.extract()?, anonymous })
+    Ok(TlsFiles { cert: path("cert")?, key: path("key")?, ca: tls.getattr("ca")?.extract()?, anonymous })
 }
 
 fn admin_from(config: &Bound<'_, PyAny>) -> PyResult<AdminFrom> {

@@ -2,8 +2,8 @@
 
 use crate::port::{Token, URGENT_TOKEN};
 
-/// The highest generation. Generations do not use the bits that mark the driver's own tokens and urgent ones.
-const GENERATIONS: u32 = (URGENT_TOKEN >> 32) as u32 - 1;
+/// The highest generation. A generation never sets the bits `DRIVER_TOKEN` and `URGENT_TOKEN` of a token.
+const GENERATION_MAX: u32 = (URGENT_TOKEN >> 32) as u32 - 1;
 
 /// Values by token. A token contains a slot and its generation, so that a late completion cannot reach the next value
 /// in that slot.
@@ -52,7 +52,7 @@ impl<T> Slab<T> {
             return None;
         }
         let value = slot.value.take()?;
-        slot.generation = (slot.generation + 1) & GENERATIONS;
+        slot.generation = (slot.generation + 1) & GENERATION_MAX;
         self.free.push(number);
         Some(value)
     }
@@ -67,7 +67,7 @@ impl<T> Slab<T> {
         let mut taken = Vec::new();
         for (number, slot) in self.slots.iter_mut().enumerate() {
             if let Some(value) = slot.value.take() {
-                slot.generation = (slot.generation + 1) & GENERATIONS;
+                slot.generation = (slot.generation + 1) & GENERATION_MAX;
                 self.free.push(number as u32);
                 taken.push(value);
             }
@@ -82,7 +82,7 @@ mod tests {
     use crate::port::DRIVER_TOKEN;
 
     #[test]
-    fn a_token_dies_with_its_value() {
+    fn a_token_is_invalid_once_its_value_is_removed() {
         let mut slab = Slab::default();
         let first = slab.insert("first");
         let second = slab.insert("second");
@@ -100,14 +100,14 @@ mod tests {
     }
 
     #[test]
-    fn no_token_is_ever_one_of_the_drivers_or_urgent() {
+    fn no_token_has_the_driver_bit_or_the_urgent_bit() {
         let mut slab = Slab::default();
         let first = slab.insert(());
         slab.remove(first);
-        slab.slots[0].generation = GENERATIONS;
+        slab.slots[0].generation = GENERATION_MAX;
         let last = slab.insert(());
         assert_eq!(last & (DRIVER_TOKEN | URGENT_TOKEN), 0);
         assert_eq!(slab.remove(last), Some(()));
-        assert_eq!(slab.insert(()), first, "it begins anew after a thousand million tenants");
+        assert_eq!(slab.insert(()), first, "the generation wraps around after 2^30 values");
     }
 }

@@ -8,12 +8,12 @@ use crate::port::{Inbox, Request, Wake};
 #[cfg(feature = "echo")]
 use super::echo;
 
-pub use crate::driver::options::Joins;
+pub use crate::driver::options::JoinOptions;
 pub use crate::driver::{Listen, NodeOptions};
 pub use crate::node::{AdminFrom, Tuning};
 pub use crate::port::thread::{SpawnError, Spawned};
 pub use crate::transport::tls::certificate::Rights;
-pub use crate::transport::tls::Files;
+pub use crate::transport::tls::TlsFiles;
 
 /// The driver that a `Core` runs. The options are boxed so that each group's `Core`, which has none, stays small.
 pub enum Start {
@@ -24,8 +24,8 @@ pub enum Start {
     Echo(Box<NodeOptions>),
     /// A client of a cluster.
     Client(Box<client::ClientOptions>),
-    /// A client on the thread of another driver, which has this inbox.
-    Beside(Box<client::ClientOptions>, Arc<Inbox>),
+    /// A client that shares the thread of another driver. The second value is that driver's inbox.
+    SharedThreadClient(Box<client::ClientOptions>, Arc<Inbox>),
 }
 
 /// Starts the driver's thread. `application` wakes the event loop when the driver has completions.
@@ -35,8 +35,8 @@ pub fn start(start: Start, application: Box<dyn Wake>) -> Result<Spawned, SpawnE
         #[cfg(feature = "echo")]
         Start::Echo(options) => echo::spawn(*options, application),
         Start::Client(options) => client::spawn(*options, application),
-        Start::Beside(options, inbox) => {
-            let (port, client) = client::beside(*options, application);
+        Start::SharedThreadClient(options, inbox) => {
+            let (port, client) = client::create_unstarted(*options, application);
             inbox.request(Request::Client(client));
             Ok(Spawned { port, thread: None })
         }

@@ -13,11 +13,11 @@ use super::futures::Future;
 use super::leadership::ObservedLeadership;
 use super::lifecycle::Lifecycle;
 use super::outbox::Outbox;
-use crate::port::{Applied, ClaimAnswer, Completion, Token};
+use crate::port::{AppliedCommand, ClaimAnswer, Completion, Token};
 
 /// The known outcome of a proposal that is still pending when the node ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Commitment {
+pub enum PendingOutcome {
     /// It is unknown whether the proposal is or will be applied.
     Unknown,
     /// The call was still waiting in `Core.wait_room`, so nothing is committed.
@@ -38,7 +38,7 @@ pub struct CursorWaiter {
 pub enum CursorResult {
     /// For a read barrier: its read index, and the time at which it began.
     Barrier(u64, u64),
-    /// For a call that only waits: None.
+    /// For a call without a result: its future resolves with None.
     Nothing,
     /// For a call about locks, timers or groups: the cluster's answer.
     ClaimAnswer(ClaimAnswer),
@@ -49,14 +49,14 @@ pub enum CursorResult {
 pub struct Backlog {
     /// The completions, in order.
     pub completions: VecDeque<Completion>,
-    /// The rest of a `Completion::Apply` in which a slice ended.
+    /// The rest of a `Completion::Apply` that the last slice of [`super::drain`] did not finish.
     pub batch: Option<UnappliedEntries>,
 }
 
 /// The rest of a `Completion::Apply`.
 pub struct UnappliedEntries {
     /// The entries, in order.
-    pub entries: std::vec::IntoIter<Applied>,
+    pub entries: std::vec::IntoIter<AppliedCommand>,
     /// The applied index once they are applied.
     pub through: u64,
     /// Their size. It counts as unapplied until all of them are applied.
@@ -87,7 +87,7 @@ pub struct State {
     pub leadership: ObservedLeadership,
     /// Calls that wait for a change of the leadership, by the version of `Core.leadership` that they have seen.
     pub leadership_waiters: CursorWaiters<CursorWaiter>,
-    /// Calls that wait for room in a snapshot.
+    /// Calls that wait until a snapshot that is being written has room for another chunk.
     pub capture_room_waiters: Vec<(Py<Capture>, Future)>,
     /// Completions that are left for the next slice.
     pub backlog: Backlog,
@@ -99,31 +99,31 @@ impl State {
     /// Removes the waiter of `token`, whose call ended at `now_ns`, and counts the call.
     pub fn end_waiter(&mut self, token: Token, outcome: CallOutcome, now_ns: u64) -> Option<Waiter> {
         let waiter = self.calls.take(token)?;
-        self.stats.ended(&waiter, outcome, now_ns);
+        self.stats.record_call(&waiter, outcome, now_ns);
         Some(waiter)
     }
 
     /// Removes and returns the futures of all pending calls except `close`, each with its known outcome.
-    pub fn take_futures(&mut self) -> Vec<(Future, Commitment)> {
-        let mut futures: Vec<(Future, Commitment)> = Vec::new();
+    pub fn take_futures(&mut self) -> Vec<(Future, PendingOutcome)> {
+        let mut futures: Vec<(Future, PendingOutcome)> = Vec::new();
         for waiter in self.calls.waiters.take_all() {
             match waiter {
                 Waiter::Call(future, Call::Proposal(_) | Call::Change | Call::ClaimAnswer) => {
-                    futures.push((future, Commitment::Unknown))
+                    futures.push((future, PendingOutcome::Unknown))
                 }
-                Waiter::Call(future, _) => futures.push((future, Commitment::NoProposal)),
+                Waiter::Call(future, _) => futures.push((future, PendingOutcome::NoProposal)),
                 Waiter::Item { .. } => (),
             }
         }
         self.stats.unknown += self.calls.pending as u64;
         (self.calls.pending, self.calls.pending_bytes) = (0, 0);
-        futures.extend(self.room_waiters.drain(..).map(|future| (future, Commitment::NotCommitted)));
+        futures.extend(self.room_waiters.drain(..).map(|future| (future, PendingOutcome::NotCommitted)));
         let waiting = self.cursor_waiters.take_all().into_iter().chain(self.leadership_waiters.take_all());
         futures.extend(waiting.map(|waiter| match waiter.result {
-            CursorResult::ClaimAnswer(_) => (waiter.future, Commitment::Unknown),
-            CursorResult::Barrier(..) | CursorResult::Nothing => (waiter.future, Commitment::NoProposal),
+            CursorResult::ClaimAnswer(_) => (waiter.future, PendingOutcome::Unknown),
+            CursorResult::Barrier(..) | CursorResult::Nothing => (waiter.future, PendingOutcome::NoProposal),
         }));
-        futures.extend(self.lifecycle.start_waiter.take().map(|future| (future, Commitment::NoProposal)));
+        futures.extend(self.lifecycle.start_waiter.take().map(|future| (future, PendingOutcome::NoProposal)));
         futures
     }
 

@@ -14,7 +14,7 @@ pub struct ApplicationStatus {
     pub python_applied: u64,
     /// Pending proposals.
     pub pending_proposals: usize,
-    /// The longest call of the drain callback.
+    /// The longest time for which handling the driver's completions has blocked the event loop.
     pub longest_drain_ns: u64,
 }
 
@@ -33,7 +33,7 @@ pub fn clear_connections(status: &mut Status, role: &'static str) {
     }
 }
 
-/// The figures, with the names of `aioraft.Status`' fields.
+/// The status as a dict, whose keys are the field names of `aioraft.Status`.
 pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationStatus) -> PyResult<Bound<'py, PyDict>> {
     let connected = status.peers.iter().filter(|peer| peer.connected);
     let peers = status.peers.iter().map(|peer| peer_to_dict(py, peer)).collect::<PyResult<Vec<_>>>()?;
@@ -69,7 +69,7 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         log_bytes: status.log_bytes,
         groups: status.groups,
         longest_drain_ns: application.longest_drain_ns,
-        clock_ahead_ns: clock::now().ahead_ns(connected.filter_map(|peer| peer.traffic.epoch_ns)),
+        clock_ahead_ns: clock::now().clock_skew_ns(connected.filter_map(|peer| peer.traffic.epoch_ns)),
         peers: peers,
     }))
 }

@@ -19,11 +19,11 @@ use crate::python::exit::PythonCall;
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct TaskFuture {
     event_loop: Py<PyAny>,
-    shared: Mutex<Progress>,
+    state: Mutex<FutureState>,
 }
 
 #[derive(Default)]
-struct Progress {
+struct FutureState {
     /// `None` while the future is pending.
     end: Option<FutureEnd>,
     task: Option<Callback>,
@@ -47,17 +47,17 @@ struct Callback {
 impl TaskFuture {
     /// A pending future.
     pub fn new(event_loop: &Bound<'_, PyAny>) -> Self {
-        Self { event_loop: event_loop.clone().unbind(), shared: Mutex::default() }
+        Self { event_loop: event_loop.clone().unbind(), state: Mutex::default() }
     }
 
     /// Ends a pending future. Returns false if it had ended before.
     fn settle(&self, end: FutureEnd) -> bool {
-        let mut shared = self.shared.lock();
-        if shared.end.is_some() {
-            drop(shared); // before `end`, whose release can run Python code
+        let mut state = self.state.lock();
+        if state.end.is_some() {
+            drop(state); // before `end`, whose release can run Python code
             return false;
         }
-        shared.end = Some(end);
+        state.end = Some(end);
         true
     }
 
@@ -65,23 +65,23 @@ impl TaskFuture {
     fn schedule(this: &Bound<'_, Self>) -> PyResult<()> {
         let _call = PythonCall::begin();
         let py = this.py();
-        let Some(Callback { function, context }) = this.get().shared.lock().task.take() else { return Ok(()) };
-        let named = PyDict::new(py);
-        named.set_item(intern!(py, "context"), context)?;
-        this.get().event_loop.call_method(py, intern!(py, "call_soon"), (function, this), Some(&named)).map(drop)
+        let Some(Callback { function, context }) = this.get().state.lock().task.take() else { return Ok(()) };
+        let keywords = PyDict::new(py);
+        keywords.set_item(intern!(py, "context"), context)?;
+        this.get().event_loop.call_method(py, intern!(py, "call_soon"), (function, this), Some(&keywords)).map(drop)
     }
 
     /// Resumes the task now. It runs until its next `await`.
     fn resume(this: &Bound<'_, Self>) -> PyResult<()> {
-        let Some(_call) = PythonCall::of_application() else { return Ok(()) };
+        let Some(_call) = PythonCall::begin_unless_exit_waits() else { return Ok(()) };
         let py = this.py();
-        let Some(Callback { function, context }) = this.get().shared.lock().task.take() else { return Ok(()) };
+        let Some(Callback { function, context }) = this.get().state.lock().task.take() else { return Ok(()) };
         context.call_method1(py, intern!(py, "run"), (function, this)).map(drop)
     }
 
     /// The result or the exception; `None` while the future is pending.
     fn outcome(&self, py: Python<'_>) -> Option<PyResult<Py<PyAny>>> {
-        let end = self.shared.lock().end.as_ref().map(|end| end.clone_ref(py))?;
+        let end = self.state.lock().end.as_ref().map(|end| end.clone_ref(py))?;
         Some(match end {
             FutureEnd::Result(result) => Ok(result),
             FutureEnd::Exception(error) => Err(PyErr::from_value(error.into_bound(py).into_any())),
@@ -115,18 +115,18 @@ impl TaskFuture {
         if let Some(outcome) = slf.get().outcome(slf.py()) {
             return Err(PyStopIteration::new_err((outcome?,)));
         }
-        slf.get().shared.lock().is_blocking = true;
+        slf.get().state.lock().is_blocking = true;
         Ok(slf.clone())
     }
 
     #[getter(_asyncio_future_blocking)]
     fn is_blocking(&self) -> bool {
-        self.shared.lock().is_blocking
+        self.state.lock().is_blocking
     }
 
     #[setter(_asyncio_future_blocking)]
     fn set_blocking(&self, is_blocking: bool) {
-        self.shared.lock().is_blocking = is_blocking;
+        self.state.lock().is_blocking = is_blocking;
     }
 
     /// As `asyncio.Future.get_loop`.
@@ -137,14 +137,14 @@ impl TaskFuture {
     /// As `asyncio.Future.add_done_callback`, for one callback.
     #[pyo3(signature = (function, /, *, context))]
     fn add_done_callback(slf: &Bound<'_, Self>, function: Py<PyAny>, context: Py<PyAny>) -> PyResult<()> {
-        let mut shared = slf.get().shared.lock();
-        if shared.task.is_some() {
-            drop(shared);
+        let mut state = slf.get().state.lock();
+        if state.task.is_some() {
+            drop(state);
             return Err(PyRuntimeError::new_err("another task awaits this call already: make a call in each task"));
         }
-        shared.task = Some(Callback { function, context });
-        let has_ended = shared.end.is_some();
-        drop(shared);
+        state.task = Some(Callback { function, context });
+        let has_ended = state.end.is_some();
+        drop(state);
         if has_ended {
             Self::schedule(slf)?;
         }
@@ -158,12 +158,12 @@ impl TaskFuture {
 
     /// As `asyncio.Future.done`.
     fn done(&self) -> bool {
-        self.shared.lock().end.is_some()
+        self.state.lock().end.is_some()
     }
 
     /// As `asyncio.Future.cancelled`.
     fn cancelled(&self) -> bool {
-        matches!(self.shared.lock().end, Some(FutureEnd::Cancelled(_)))
+        matches!(self.state.lock().end, Some(FutureEnd::Cancelled(_)))
     }
 
     /// As `asyncio.Future.cancel`.
@@ -186,13 +186,13 @@ impl TaskFuture {
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(&self.event_loop)?;
-        // Skipping a locked `shared` is safe: the garbage collector sees fewer references, and so only collects less.
-        let Some(shared) = self.shared.try_lock() else { return Ok(()) };
-        if let Some(Callback { function, context }) = &shared.task {
+        // Skipping a locked `state` is safe: the garbage collector sees fewer references, and so only collects less.
+        let Some(state) = self.state.try_lock() else { return Ok(()) };
+        if let Some(Callback { function, context }) = &state.task {
             visit.call(function)?;
             visit.call(context)?;
         }
-        match &shared.end {
+        match &state.end {
             Some(FutureEnd::Result(held) | FutureEnd::Cancelled(Some(held))) => visit.call(held),
             Some(FutureEnd::Exception(error)) => visit.call(error),
             Some(FutureEnd::Cancelled(None)) | None => Ok(()),
@@ -200,7 +200,7 @@ impl TaskFuture {
     }
 
     fn __clear__(&self) {
-        let held = self.shared.try_lock().map(|mut shared| std::mem::take(&mut *shared));
+        let held = self.state.try_lock().map(|mut state| std::mem::take(&mut *state));
         drop(held);
     }
 }

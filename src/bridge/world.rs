@@ -12,9 +12,9 @@ use pyo3::types::{PyBytes, PyDict};
 
 use super::errors::RaftError;
 use super::machine::{ApplyFailed, Machine, BATCH};
-use crate::port::Applied;
-use crate::python::hints::Figures;
-use crate::sim::guest::{visit, Guest, GUEST_BYTES_MAX};
+use crate::port::AppliedCommand;
+use crate::python::hints::AnyDict;
+use crate::sim::guest::{run_with_guest, Guest, GUEST_BYTES_MAX};
 
 /// Check for signals once in this many events: every few milliseconds.
 const EVENTS_PER_SIGNAL_CHECK: u32 = 512;
@@ -60,22 +60,22 @@ impl World {
     /// Exceptions of `guest`, `settle`, `refuse` and signal handlers end the simulation and are raised here. So does a
     /// BaseException of `apply` that is not an Exception. Raises RaftError for a fault of aioraft itself.
     #[pyo3(signature = (guest, record: "bool" = false))]
-    fn run<'py>(&self, guest: &Bound<'py, PyAny>, record: bool) -> PyResult<Figures<'py>> {
+    fn run<'py>(&self, guest: &Bound<'py, PyAny>, record: bool) -> PyResult<AnyDict<'py>> {
         let py = guest.py();
-        let ending = Rc::new(Cell::new(None));
-        let visitor = Visitor {
+        let first_error = Rc::new(Cell::new(None));
+        let python_guest = PythonGuest {
             guest: guest.clone().unbind(),
             replicas: BTreeMap::new(),
-            ending: Rc::clone(&ending),
+            first_error: Rc::clone(&first_error),
             events: 0,
             is_over: false,
         };
-        let seen = visit(self.seed, self.nodes, Box::new(visitor), record);
-        *self.transcript.lock() = seen.transcript;
-        if let Some(error) = ending.take() {
+        let outcome = run_with_guest(self.seed, self.nodes, Box::new(python_guest), record);
+        *self.transcript.lock() = outcome.transcript;
+        if let Some(error) = first_error.take() {
             return Err(error);
         }
-        if let Some(violation) = seen.violation {
+        if let Some(violation) = outcome.violation {
             return Err(RaftError::new_err(format!(
                 "the simulated world of seed {} with {} nodes found a fault of aioraft itself, not of the state \
                  machine: please report it with this text ({violation})",
@@ -83,12 +83,12 @@ impl World {
             )));
         }
         let figures = PyDict::new(py);
-        figures.set_item("seconds", seen.seconds)?;
-        figures.set_item("applied", seen.figures.applied)?;
-        figures.set_item("leaders", seen.figures.leaders)?;
-        figures.set_item("starts", seen.figures.starts)?;
-        figures.set_item("faults", seen.faults.into_iter().collect::<BTreeMap<_, _>>())?;
-        Ok(Figures(figures))
+        figures.set_item("seconds", outcome.seconds)?;
+        figures.set_item("applied", outcome.figures.applied)?;
+        figures.set_item("leaders", outcome.figures.leaders)?;
+        figures.set_item("starts", outcome.figures.starts)?;
+        figures.set_item("faults", outcome.faults.into_iter().collect::<BTreeMap<_, _>>())?;
+        Ok(AnyDict(figures))
     }
 
     /// The events of the last `run` with `record`, one line each.
@@ -98,12 +98,13 @@ impl World {
     }
 }
 
-/// Connects the simulation with `guest`.
-struct Visitor {
+/// Implements the simulator's [`Guest`] by calling the Python object `guest`, which provides the commands and the state
+/// machines.
+struct PythonGuest {
     guest: Py<PyAny>,
     replicas: BTreeMap<usize, Replica>,
     /// The exception that has ended the simulation.
-    ending: Rc<Cell<Option<PyErr>>>,
+    first_error: Rc<Cell<Option<PyErr>>>,
     is_over: bool,
     events: u32,
 }
@@ -115,11 +116,11 @@ struct Replica {
     refuse: Py<PyAny>,
 }
 
-impl Visitor {
+impl PythonGuest {
     /// Ends the simulation. Only the first error is kept.
     fn end(&mut self, error: PyErr) {
         if !std::mem::replace(&mut self.is_over, true) {
-            self.ending.set(Some(error));
+            self.first_error.set(Some(error));
         }
     }
 
@@ -136,7 +137,7 @@ impl Visitor {
         Ok(bytes.to_vec())
     }
 
-    fn replica(&self, py: Python<'_>, now: u64, machine: usize) -> PyResult<Replica> {
+    fn start_replica(&self, py: Python<'_>, now: u64, machine: usize) -> PyResult<Replica> {
         let replica = self.guest.bind(py).call_method1("start", (now, machine + 1))?;
         let is_batch = replica.getattr("is_batch")?.is_truthy()?;
         Ok(Replica {
@@ -150,7 +151,7 @@ impl Visitor {
 
 impl Replica {
     /// Returns how many entries were applied.
-    fn apply(&self, py: Python<'_>, now: u64, entries: &[Applied]) -> PyResult<usize> {
+    fn apply(&self, py: Python<'_>, now: u64, entries: &[AppliedCommand]) -> PyResult<usize> {
         self.object.bind(py).setattr(intern!(py, "now"), now)?;
         let mut applied = 0;
         let size = if self.machine.is_batch { BATCH } else { 1 };
@@ -185,7 +186,7 @@ impl Replica {
     }
 }
 
-impl Guest for Visitor {
+impl Guest for PythonGuest {
     fn command(&mut self, now: u64) -> Vec<u8> {
         if self.is_over {
             return Vec::new();
@@ -200,13 +201,13 @@ impl Guest for Visitor {
         if self.is_over {
             return;
         }
-        match Python::attach(|py| self.replica(py, now, machine)) {
+        match Python::attach(|py| self.start_replica(py, now, machine)) {
             Ok(replica) => drop(self.replicas.insert(machine, replica)),
             Err(error) => self.end(error),
         }
     }
 
-    fn apply(&mut self, now: u64, machine: usize, entries: &[Applied]) -> usize {
+    fn apply(&mut self, now: u64, machine: usize, entries: &[AppliedCommand]) -> usize {
         let replica = self.replicas.get(&machine).filter(|_| !self.is_over);
         let Some(replica) = replica else { return 0 };
         Python::attach(|py| replica.apply(py, now, entries)).unwrap_or_else(|error| {
@@ -215,7 +216,7 @@ impl Guest for Visitor {
         })
     }
 
-    fn goes_on(&mut self) -> bool {
+    fn should_continue(&mut self) -> bool {
         self.events += 1;
         if self.events % EVENTS_PER_SIGNAL_CHECK == 0 {
             if let Err(error) = Python::attach(|py| py.check_signals()) {

@@ -9,15 +9,15 @@ use super::options::Address;
 use super::session::{Client, HEARTBEAT};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::NodeId;
-use crate::port::{Applied, CallEnd, ClaimAnswer, Completion, Failure, Fatal, Leadership, PeerStatus, Token};
+use crate::port::{AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Fatal, Leadership, PeerStatus, Token};
 use crate::transport::admin::messages::{ListedPeer, LockList, Status};
 use crate::transport::client::answers::{decode_claims, decode_range};
-use crate::transport::client::messages::{read_answers, ClientRequest, Problem, Reply, ANSWERS_BYTES_MAX};
+use crate::transport::client::messages::{read_answers, ClientRequest, ReadFailure, Reply, ANSWERS_BYTES_MAX};
 use crate::transport::handshake::decode_refusal;
 use crate::transport::wire::{printable, FrameKind, WireError};
 
-/// The reason of a failure when an answer cannot be decoded.
-const UNREADABLE: &str = "the answer cannot be decoded: does the node run another version of aioraft?";
+/// The reason with which a call fails if its answer cannot be decoded.
+const UNDECODABLE_REASON: &str = "the answer cannot be decoded: does the node run another version of aioraft?";
 
 /// The failure of a call that lists the holders of locks, if the host's version lacks that request. The call is not
 /// sent, because such a host would close the connection.
@@ -50,7 +50,7 @@ impl Client {
             }
         }
         if was_open && !host.is_open || !was_open && host.session != self.session.id {
-            self.open(link);
+            self.request_session(link);
         } else if !was_open && link.host.is_open && self.session.is_following {
             link.put(&ClientRequest::Follow);
         }
@@ -60,32 +60,32 @@ impl Client {
     fn handle_answer(&mut self, answer: Reply<'_>, host: &mut Host) -> Result<(), String> {
         match answer {
             Reply::Open { session, applied, payload_bytes_max } => {
-                let is_wanted = host.session == self.session.id && (host.session == 0 || host.session == session);
-                if !is_wanted || session == 0 || host.is_open {
+                let is_requested = host.session == self.session.id && (host.session == 0 || host.session == session);
+                if !is_requested || session == 0 || host.is_open {
                     return Err("it opened a session that this client has not requested".to_owned());
                 }
                 (self.session.id, host.session) = (session, session);
                 (host.is_open, host.payload_bytes_max, host.floor) = (true, payload_bytes_max, 0);
-                self.opened(host, applied);
+                self.on_session_opened(host, applied);
             }
             Reply::Expired if host.session == self.session.id && self.session.id != 0 => {
                 host.is_open = false;
-                self.expired();
+                self.on_session_expired();
             }
             Reply::Expired => return Err("it ended a session that this client does not have".to_owned()),
-            Reply::Parting => host.health.cannot_serve = true,
+            Reply::HostClosing => host.health.cannot_serve = true,
             Reply::NoGroup { problem, reason, addresses } => {
                 let reason = printable(reason);
-                if problem == Problem::Refused {
-                    self.fatal = Some(Fatal::here(reason.clone()));
+                if problem == ReadFailure::Refused {
+                    self.fatal = Some(Fatal::new(reason.clone()));
                 }
                 self.failures.is_redirected = !addresses.is_empty();
-                self.hosts.learn(addresses.lines().map(|address| Address::Tcp(printable(address))));
+                self.hosts.add_addresses(addresses.lines().map(|address| Address::Tcp(printable(address))));
                 return Err(reason);
             }
             // Answers that belong to an expired session.
             _ if !host.is_open => {}
-            Reply::Outcome { number, index, outcome } => self.outcome(number, index, outcome),
+            Reply::Outcome { number, index, outcome } => self.handle_outcome(number, index, outcome),
             Reply::WithoutResult { number, index } => {
                 if let Some(proposal) = self.proposals.take(number) {
                     self.deliveries.advance(index);
@@ -93,26 +93,26 @@ impl Client {
                 }
             }
             Reply::Refused { number, is_unsent, reason } => {
-                self.proposal_refused(number, is_unsent, Failure::Refused { reason: printable(reason) });
+                self.fail_refused_proposal(number, is_unsent, Failure::Refused { reason: printable(reason) });
             }
             Reply::Answered { call: HEARTBEAT, answer, .. } => self.handle_status(host, answer),
             Reply::Answered { call, index, answer } => {
                 if let Some(call) = self.calls.take(call) {
                     self.deliveries.advance(index);
-                    self.answered(call, index, answer);
+                    self.handle_call_answer(call, index, answer);
                 }
             }
             Reply::Failed { call: HEARTBEAT, .. } => {}
             // The call is sent to the next host.
-            Reply::Failed { problem: Problem::Elsewhere, .. } => host.health.cannot_serve = true,
+            Reply::Failed { problem: ReadFailure::Elsewhere, .. } => host.health.cannot_serve = true,
             Reply::Failed { call, problem, reason } => {
                 if let Some(PendingCall { token, .. }) = self.calls.take(call) {
                     let reason = printable(reason);
                     self.fail(
                         token,
                         match problem {
-                            Problem::TimedOut => Failure::TimedOutUnsent { reason },
-                            Problem::Refused | Problem::Elsewhere => Failure::Refused { reason },
+                            ReadFailure::TimedOut => Failure::TimedOutUnsent { reason },
+                            ReadFailure::Refused | ReadFailure::Elsewhere => Failure::Refused { reason },
                         },
                     );
                 }
@@ -124,9 +124,9 @@ impl Client {
     }
 
     /// Called when a host has opened the session. All pending calls must be sent to that host.
-    fn opened(&mut self, host: &Host, applied: u64) {
-        self.proposals.start_over();
-        self.calls.start_over();
+    fn on_session_opened(&mut self, host: &Host, applied: u64) {
+        self.proposals.mark_all_unsent();
+        self.calls.mark_all_unsent();
         self.deliveries.advance(applied);
         {
             let mut status = self.application.port.status.lock();
@@ -139,9 +139,9 @@ impl Client {
         }
     }
 
-    /// Called when the session has expired. Commands that were sent may be applied or not, and the client's locks are
-    /// released.
-    fn expired(&mut self) {
+    /// Called when the session has expired. Commands that were sent may or may not have been applied, and the client's
+    /// locks are released.
+    fn on_session_expired(&mut self) {
         self.session.id = 0;
         let ttl = self.options.session_ttl;
         tracing::warn!(
@@ -150,7 +150,7 @@ impl Client {
         );
         // Claims (requests for locks) end with their session, so repeating a command about a claim does no harm. Such
         // commands stay pending, and are proposed again in the next session.
-        let is_claim = |command: &Command| CommandKind::Coordination.is_of(command.as_bytes());
+        let is_claim = |command: &Command| CommandKind::Coordination.is_kind_of(command.as_bytes());
         for proposal in self.proposals.take_where(|it| it.attempts > 0 && !is_claim(&it.command)) {
             let reason = format!(
                 "this client's session has expired, because no node has received anything from it for {ttl:?}, or an \
@@ -161,19 +161,19 @@ impl Client {
         for (_, call) in self.calls.take_where(|call| matches!(call.question, Question::WatchClaim { .. })) {
             self.complete(Completion::Ended(
                 call.token,
-                CallEnd::Answered { index: self.deliveries.through(), answer: ClaimAnswer::Lapsed },
+                CallEnd::Answered { index: self.deliveries.through(), answer: ClaimAnswer::NotHeld },
             ));
         }
     }
 
-    fn outcome(&mut self, number: u64, index: u64, outcome: &[u8]) {
+    fn handle_outcome(&mut self, number: u64, index: u64, outcome: &[u8]) {
         let Some(proposal) = self.proposals.take(number) else { return };
         self.deliveries.advance(index);
         let (token, command) = (proposal.token, proposal.command.as_bytes());
-        if ![CommandKind::Coordination, CommandKind::Group].iter().any(|kind| kind.is_of(command)) {
-            let kind = CommandKind::of(command).filter(|kind| !kind.is_applications());
+        if ![CommandKind::Coordination, CommandKind::Group].iter().any(|kind| kind.is_kind_of(command)) {
+            let kind = CommandKind::of(command).filter(|kind| !kind.is_for_application());
             let kind = kind.unwrap_or(CommandKind::Application);
-            return self.result(token, index, kind, outcome);
+            return self.deliver_result(token, index, kind, outcome);
         }
         match decode_claims(outcome) {
             Some(answer) => self.complete(Completion::Ended(token, CallEnd::Answered { index, answer })),
@@ -181,13 +181,13 @@ impl Client {
         }
     }
 
-    /// Passes a result to the application, as the payload of an [`Applied`] entry.
-    fn result(&mut self, token: Token, index: u64, kind: CommandKind, outcome: &[u8]) {
+    /// Passes a result to the application, as the payload of an [`AppliedCommand`] entry.
+    fn deliver_result(&mut self, token: Token, index: u64, kind: CommandKind, outcome: &[u8]) {
         let command = Command::of(kind, outcome);
-        self.deliveries.result(Applied { index, term: self.leadership.term, command, token: Some(token) });
+        self.deliveries.push_result(AppliedCommand { index, term: self.leadership.term, command, token: Some(token) });
     }
 
-    fn answered(&mut self, call: PendingCall, index: u64, answer: &[u8]) {
+    fn handle_call_answer(&mut self, call: PendingCall, index: u64, answer: &[u8]) {
         let token = call.token;
         let completion = match call.question {
             Question::Barrier => Some(Completion::Ended(token, CallEnd::Barrier(index))),
@@ -199,11 +199,11 @@ impl Client {
                 let now_ns = locks.now_ns;
                 Completion::Locks { token, held: locks.held(), now_ns }
             }),
-            Question::Query { kind, .. } => return self.result(token, index, kind, answer),
+            Question::Query { kind, .. } => return self.deliver_result(token, index, kind, answer),
         };
         match completion {
             Some(completion) => self.complete(completion),
-            None => self.fail(token, Failure::Refused { reason: UNREADABLE.to_owned() }),
+            None => self.fail(token, Failure::Refused { reason: UNDECODABLE_REASON.to_owned() }),
         }
     }
 
@@ -218,12 +218,12 @@ impl Client {
             self.leadership = newest;
             self.complete(Completion::Leadership(newest));
         }
-        let is_elsewhere = leader.is_some_and(|leader| leader != host.id) && !address.is_empty();
+        let is_other_node = leader.is_some_and(|leader| leader != host.id) && !address.is_empty();
         // A client that is connected through a local socket keeps its host.
-        let is_reachable = matches!(host.address, Address::Tcp(_));
-        let target = leader.filter(|_| is_elsewhere && is_reachable);
+        let is_tcp = matches!(host.address, Address::Tcp(_));
+        let target = leader.filter(|_| is_other_node && is_tcp);
         let target = target.map(|leader| (leader, Address::Tcp(printable(address))));
-        self.hosts.follow(target, Instant::now());
+        self.hosts.set_leader(target, Instant::now());
     }
 
     fn handle_status(&mut self, host: &mut Host, answer: &[u8]) {
@@ -242,21 +242,22 @@ impl Client {
     /// Looks for another host if this host's application hangs while calls wait for it. Heartbeats do not time out
     /// then, because the host's driver still answers them. The host may even be the leader.
     fn check_application(&mut self, host: &mut Host, status: &Status) {
-        let (now, at, timeout) = (Instant::now(), status.application_applied, self.options.dialling.silence_timeout);
-        match host.health.stuck_at.filter(|_| at < status.commit) {
-            Some((before, since)) if before == at => {
-                let is_awaited = self.proposals.len() > 0 || self.calls.expect_answers();
-                if now.duration_since(since) >= timeout && is_awaited && !host.health.cannot_serve {
+        let (now, applied_index, timeout) =
+            (Instant::now(), status.application_applied, self.options.dialling.silence_timeout);
+        match host.health.stuck_at.filter(|_| applied_index < status.commit) {
+            Some((before, since)) if before == applied_index => {
+                let has_pending_calls = self.proposals.len() > 0 || self.calls.expects_answers();
+                if now.duration_since(since) >= timeout && has_pending_calls && !host.health.cannot_serve {
                     let id = host.id;
                     tracing::warn!(
                         host = id,
-                        "the application of node {id} hangs at entry {at}, looking for another node"
+                        "the application of node {id} hangs at entry {applied_index}, looking for another node"
                     );
                     host.health.cannot_serve = true;
                     self.hosts.avoid(id, now);
                 }
             }
-            _ => host.health.stuck_at = (at < status.commit).then_some((at, now)),
+            _ => host.health.stuck_at = (applied_index < status.commit).then_some((applied_index, now)),
         }
     }
 
@@ -272,7 +273,7 @@ impl Client {
 
     /// Shows in the status that there is no host. Clears the leader too, because the last host's report may be
     /// outdated.
-    pub(super) fn show_disconnected(&self) {
+    pub(super) fn set_status_disconnected(&self) {
         let mut status = self.application.port.status.lock();
         status.leader = None;
         status.peers.iter_mut().for_each(|peer| peer.connected = false);

@@ -4,29 +4,29 @@
 use std::collections::BTreeMap;
 
 use crate::engine::command::CommandKind;
-use crate::port::{ClaimId, Token, Until};
-use crate::transport::client::messages::{ClientAsk, ClientRequest};
+use crate::port::{ClaimId, Token, WatchUntil};
+use crate::transport::client::messages::{ClientRead, ClientRequest};
 
-/// What a call asks of the host: a [`ClientAsk`] that owns its data.
+/// What a call asks of the host: a [`ClientRead`] that owns its data.
 #[derive(Debug)]
 pub enum Question {
     Barrier,
     Range { after: u64, max_bytes: u64 },
-    WatchClaim { claim: ClaimId, until: Until },
+    WatchClaim { claim: ClaimId, until: WatchUntil },
     WatchHolders { name: String, seen: Vec<u64> },
     Query { kind: CommandKind, is_stale: bool, payload: Vec<u8> },
     Locks { most: u64, name: String },
 }
 
 impl Question {
-    fn ask(&self) -> ClientAsk<'_> {
+    fn ask(&self) -> ClientRead<'_> {
         match self {
-            Self::Barrier => ClientAsk::Barrier,
-            Self::Range { after, max_bytes } => ClientAsk::Range { after: *after, max_bytes: *max_bytes },
-            Self::WatchClaim { claim, until } => ClientAsk::WatchClaim { claim: *claim, until: *until },
-            Self::WatchHolders { name, seen } => ClientAsk::WatchHolders { name, seen: seen.clone() },
-            Self::Query { kind, is_stale, payload } => ClientAsk::Query { kind: *kind, is_stale: *is_stale, payload },
-            Self::Locks { most, name } => ClientAsk::Locks { most: *most, name },
+            Self::Barrier => ClientRead::Barrier,
+            Self::Range { after, max_bytes } => ClientRead::Range { after: *after, max_bytes: *max_bytes },
+            Self::WatchClaim { claim, until } => ClientRead::WatchClaim { claim: *claim, until: *until },
+            Self::WatchHolders { name, seen } => ClientRead::WatchHolders { name, seen: seen.clone() },
+            Self::Query { kind, is_stale, payload } => ClientRead::Query { kind: *kind, is_stale: *is_stale, payload },
+            Self::Locks { most, name } => ClientRead::Locks { most: *most, name },
         }
     }
 
@@ -51,8 +51,9 @@ pub struct Calls {
     last_number: u64,
     pending: BTreeMap<u64, PendingCall>,
     /// Number of the first call that was not sent on this connection.
-    unsent: u64,
-    /// Calls before `unsent` that list the holders of locks. They are sent once the host reports that it supports them.
+    first_unsent: u64,
+    /// Calls before `first_unsent` that list the holders of locks. They are sent once the host reports that it supports
+    /// them.
     held_back: Vec<u64>,
     /// No deadline is earlier than this.
     next_deadline_ns: u64,
@@ -60,7 +61,13 @@ pub struct Calls {
 
 impl Default for Calls {
     fn default() -> Self {
-        Self { last_number: 0, pending: BTreeMap::new(), unsent: 1, held_back: Vec::new(), next_deadline_ns: u64::MAX }
+        Self {
+            last_number: 0,
+            pending: BTreeMap::new(),
+            first_unsent: 1,
+            held_back: Vec::new(),
+            next_deadline_ns: u64::MAX,
+        }
     }
 }
 
@@ -75,9 +82,9 @@ impl Calls {
         self.pending.remove(&number)
     }
 
-    /// Passes all calls that were not sent on this connection yet to `put`. Questions about the holders of locks are
-    /// held back until the host is known to answer them (`lists_locks`). Removes and returns calls that are longer than
-    /// `bytes_max`, with their length.
+    /// Passes all calls that were not sent on this connection yet to `put`. Calls that list the holders of locks are
+    /// held back until the host is known to support them (`lists_locks`). Removes and returns calls that are longer
+    /// than `bytes_max`, with their length.
     pub fn send(
         &mut self,
         now_ns: u64,
@@ -88,7 +95,7 @@ impl Calls {
         let mut too_long = Vec::new();
         let held_back = if lists_locks { std::mem::take(&mut self.held_back) } else { Vec::new() };
         let held_back = held_back.iter().filter_map(|number| self.pending.get_key_value(number));
-        for (number, call) in held_back.chain(self.pending.range(self.unsent..)) {
+        for (number, call) in held_back.chain(self.pending.range(self.first_unsent..)) {
             if !lists_locks && matches!(call.question, Question::Locks { .. }) {
                 self.held_back.push(*number);
                 continue;
@@ -103,40 +110,41 @@ impl Calls {
                 _ => put(&request),
             }
         }
-        self.unsent = self.last_number + 1;
+        self.first_unsent = self.last_number + 1;
         too_long.into_iter().filter_map(|(bytes, number)| Some((bytes, self.pending.remove(&number)?))).collect()
     }
 
     /// Marks all calls as not sent, because there is a new connection.
-    pub fn start_over(&mut self) {
+    pub fn mark_all_unsent(&mut self) {
         self.held_back.clear();
-        self.unsent = 1;
+        self.first_unsent = 1;
     }
 
-    /// Removes and returns the calls for which `is_over` is true, with their numbers.
-    pub fn take_where(&mut self, is_over: impl Fn(&PendingCall) -> bool) -> Vec<(u64, PendingCall)> {
-        let over: Vec<_> = self.pending.iter().filter(|(_, call)| is_over(call)).map(|(number, _)| *number).collect();
-        over.into_iter().filter_map(|number| Some((number, self.pending.remove(&number)?))).collect()
+    /// Removes and returns the calls for which `predicate` is true, with their numbers.
+    pub fn take_where(&mut self, predicate: impl Fn(&PendingCall) -> bool) -> Vec<(u64, PendingCall)> {
+        let numbers: Vec<_> =
+            self.pending.iter().filter(|(_, call)| predicate(call)).map(|(number, _)| *number).collect();
+        numbers.into_iter().filter_map(|number| Some((number, self.pending.remove(&number)?))).collect()
     }
 
     /// Removes and returns the calls that have timed out, with their numbers.
-    pub fn take_late(&mut self, now_ns: u64) -> Vec<(u64, PendingCall)> {
+    pub fn take_timed_out(&mut self, now_ns: u64) -> Vec<(u64, PendingCall)> {
         if now_ns < self.next_deadline_ns {
             return Vec::new();
         }
-        let late = self.take_where(|call| call.deadline_ns <= now_ns);
+        let timed_out = self.take_where(|call| call.deadline_ns <= now_ns);
         self.next_deadline_ns = self.pending.values().map(|call| call.deadline_ns).min().unwrap_or(u64::MAX);
-        late
+        timed_out
     }
 
-    /// When to call [`Self::take_late`] again.
+    /// When to call [`Self::take_timed_out`] again.
     pub fn next_deadline_ns(&self) -> u64 {
         self.next_deadline_ns
     }
 
     /// Whether there are calls that a host should answer without waiting for other processes. A closing client waits
     /// for them.
-    pub fn expect_answers(&self) -> bool {
+    pub fn expects_answers(&self) -> bool {
         self.pending.values().any(|call| !call.question.is_watch())
     }
 }
@@ -146,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lock_queries_go_only_to_hosts_that_answer_them() {
+    fn lock_queries_go_only_to_hosts_that_support_them() {
         let mut calls = Calls::default();
         let locks = Question::Locks { most: 5, name: String::new() };
         for (token, question) in [(1, locks), (2, Question::Barrier)] {
@@ -161,11 +169,11 @@ mod tests {
             assert!(too_long.is_empty());
             numbers
         };
-        assert_eq!(sent(false), [2], "an older build takes it for a breach of the protocol");
+        assert_eq!(sent(false), [2], "an older build treats a lock query as a protocol error");
         assert_eq!(sent(false), [0; 0]);
         assert_eq!(sent(true), [1]);
         assert_eq!(sent(true), [0; 0]);
-        calls.start_over();
+        calls.mark_all_unsent();
         let mut again = 0;
         assert!(calls.send(0, usize::MAX, true, |_| again += 1).is_empty());
         assert_eq!(again, 2);

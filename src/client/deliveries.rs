@@ -1,13 +1,13 @@
 //! The results and other completions that the application gets at the end of a round of the client's loop.
 
-use crate::port::{Applied, Completion};
+use crate::port::{AppliedCommand, Completion};
 
 /// Results and other completions, in order.
 #[derive(Default)]
 pub struct Deliveries {
     completions: Vec<Completion>,
     /// Results for the next [`Completion::Apply`], and their size.
-    results: Vec<Applied>,
+    results: Vec<AppliedCommand>,
     result_bytes: usize,
     /// The index up to which the results are complete.
     through: u64,
@@ -27,24 +27,24 @@ impl Deliveries {
     }
 
     /// Adds a result.
-    pub fn result(&mut self, result: Applied) {
+    pub fn push_result(&mut self, result: AppliedCommand) {
         self.result_bytes += result.command.as_bytes().len();
         self.results.push(result);
     }
 
     /// Adds a completion after all results.
-    pub fn complete(&mut self, completion: Completion) {
-        self.put_results();
+    pub fn push_completion(&mut self, completion: Completion) {
+        self.flush_results();
         self.completions.push(completion);
     }
 
     /// All completions for the application, including the results. The caller must empty the list.
-    pub fn all(&mut self) -> &mut Vec<Completion> {
-        self.put_results();
+    pub fn completions_mut(&mut self) -> &mut Vec<Completion> {
+        self.flush_results();
         &mut self.completions
     }
 
-    fn put_results(&mut self) {
+    fn flush_results(&mut self) {
         if self.results.is_empty() && self.through == self.delivered_through {
             return;
         }

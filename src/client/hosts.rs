@@ -6,21 +6,21 @@ use tokio::time::Instant;
 
 use super::options::Address;
 use crate::engine::NodeId;
-use crate::transport::Pause;
+use crate::transport::Backoff;
 
-/// Pauses after all addresses were tried and no node was reached.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Bounds of the backoff after all addresses were tried and no node was reached.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Pauses between attempts to reach a leader, while another node is host.
-const LEADER_PAUSE_MIN: Duration = Duration::from_secs(1);
-const LEADER_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Bounds of the backoff between attempts to reach the leader, while another node is the host.
+const LEADER_BACKOFF_MIN: Duration = Duration::from_secs(1);
+const LEADER_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// How long a node is avoided after its application hung, even if it leads.
-const AVOIDED: Duration = Duration::from_secs(60);
+const AVOID_DURATION: Duration = Duration::from_secs(60);
 
 /// After a connection that has lasted this long, the next host is dialled without a pause.
-const STABLE: Duration = Duration::from_secs(1);
+const STABLE_CONNECTION_MIN: Duration = Duration::from_secs(1);
 
 /// The most addresses that a client keeps, including those that nodes have sent.
 const ADDRESSES_MAX: usize = 64;
@@ -33,15 +33,17 @@ const ROUNDS_BEFORE_MEMBERS: usize = 10;
 pub struct Hosts {
     /// The addresses that the application has given, then those that nodes have sent, oldest first.
     addresses: Vec<Address>,
-    given: usize,
+    /// How many of `addresses` the application has given.
+    given_count: usize,
+    /// The position in `addresses` of the next address to dial.
     next: usize,
-    /// Failed attempts since the last host.
-    failed: usize,
-    pause: Pause,
+    /// Failed attempts to connect since the last host was lost.
+    failed_attempts: usize,
+    backoff: Backoff,
     due: Instant,
-    /// The leader and its address, if the client is to change to it.
+    /// The leader and its address, if the client should switch to the leader.
     leader: Option<(NodeId, Address)>,
-    leader_pause: Pause,
+    leader_backoff: Backoff,
     leader_due: Instant,
     /// The node whose application hung, and until when it is avoided.
     avoided: Option<(NodeId, Instant)>,
@@ -50,26 +52,26 @@ pub struct Hosts {
 impl Hosts {
     pub fn new(addresses: Vec<Address>, now: Instant) -> Self {
         Self {
-            given: addresses.len(),
+            given_count: addresses.len(),
             addresses,
             next: 0,
-            failed: 0,
-            pause: Pause::new(PAUSE_MIN, PAUSE_MAX),
+            failed_attempts: 0,
+            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
             due: now,
             leader: None,
-            leader_pause: Pause::new(LEADER_PAUSE_MIN, LEADER_PAUSE_MAX),
+            leader_backoff: Backoff::new(LEADER_BACKOFF_MIN, LEADER_BACKOFF_MAX),
             leader_due: now,
             avoided: None,
         }
     }
 
     /// When to dial the next address.
-    pub fn due(&self) -> Instant {
+    pub fn next_dial_at(&self) -> Instant {
         self.due
     }
 
     /// The next address, in turn. Skips `except`, the address of the current host.
-    pub fn next(&mut self, except: Option<&Address>) -> Option<Address> {
+    pub fn next_address(&mut self, except: Option<&Address>) -> Option<Address> {
         let found = (0..self.addresses.len()).map(|step| (self.next + step) % self.addresses.len());
         let at = found.into_iter().find(|at| self.addresses.get(*at) != except)?;
         self.next = (at + 1) % self.addresses.len();
@@ -78,13 +80,13 @@ impl Hosts {
 
     /// Adds addresses that a node has sent, if they are new. If the list is full, they replace the oldest addresses
     /// that nodes have sent.
-    pub fn learn(&mut self, addresses: impl IntoIterator<Item = Address>) {
+    pub fn add_addresses(&mut self, addresses: impl IntoIterator<Item = Address>) {
         for address in addresses {
-            if self.given >= ADDRESSES_MAX || self.addresses.contains(&address) {
+            if self.given_count >= ADDRESSES_MAX || self.addresses.contains(&address) {
                 continue;
             }
             if self.addresses.len() >= ADDRESSES_MAX {
-                self.addresses.remove(self.given);
+                self.addresses.remove(self.given_count);
             }
             self.addresses.push(address);
         }
@@ -94,58 +96,58 @@ impl Hosts {
     /// members' addresses may be unreachable, for example from outside a private network. So the client waits for
     /// [`ROUNDS_BEFORE_MEMBERS`] rounds, or for one if it has already learned an address.
     pub fn needs_members(&self) -> bool {
-        let rounds = if self.addresses.len() > self.given { 1 } else { ROUNDS_BEFORE_MEMBERS };
-        self.failed >= rounds * self.addresses.len()
+        let rounds = if self.addresses.len() > self.given_count { 1 } else { ROUNDS_BEFORE_MEMBERS };
+        self.failed_attempts >= rounds * self.addresses.len()
     }
 
     /// Records a failed attempt. After a round in which all addresses have failed, begins a pause and returns true.
-    pub fn failed(&mut self, now: Instant) -> bool {
-        self.failed += 1;
-        let is_round_over = self.failed % self.addresses.len().max(1) == 0;
+    pub fn record_failure(&mut self, now: Instant) -> bool {
+        self.failed_attempts += 1;
+        let is_round_over = self.failed_attempts % self.addresses.len().max(1) == 0;
         if is_round_over {
-            self.due = now + self.pause.next();
+            self.due = now + self.backoff.next();
         }
         is_round_over
     }
 
     /// Records the loss of a host that was connected since the time `since`.
-    pub fn lost(&mut self, since: Instant, now: Instant) {
-        self.failed = 0;
-        if now.duration_since(since) >= STABLE {
-            self.pause.reset();
+    pub fn record_host_lost(&mut self, since: Instant, now: Instant) {
+        self.failed_attempts = 0;
+        if now.duration_since(since) >= STABLE_CONNECTION_MIN {
+            self.backoff.reset();
             self.due = now;
         } else {
-            self.due = now + self.pause.next();
+            self.due = now + self.backoff.next();
         }
     }
 
-    /// Sets the leader and its address, if the client is to change to it.
-    pub fn follow(&mut self, leader: Option<(NodeId, Address)>, now: Instant) {
+    /// Sets the leader that the client should switch to, and its address; `None` if the client should keep its host.
+    pub fn set_leader(&mut self, leader: Option<(NodeId, Address)>, now: Instant) {
         if self.leader != leader {
             let is_leader = |avoided: &(NodeId, Instant)| leader.as_ref().is_some_and(|(id, _)| *id == avoided.0);
             let avoided_until = self.avoided.filter(is_leader).map(|(_, until)| until);
-            self.leader_pause.reset();
-            // Two nodes may each name the other as the leader. The pause limits how often the client switches.
-            let soon = self.leader_due.clamp(now, now + LEADER_PAUSE_MIN);
-            self.leader_due = avoided_until.map_or(soon, |until| until.max(soon));
+            self.leader_backoff.reset();
+            // Two nodes may each name the other as the leader. The backoff limits how often the client switches.
+            let earliest = self.leader_due.clamp(now, now + LEADER_BACKOFF_MIN);
+            self.leader_due = avoided_until.map_or(earliest, |until| until.max(earliest));
             self.leader = leader;
         }
     }
 
     /// Avoids a node because its application hangs, even if it leads.
     pub fn avoid(&mut self, host: NodeId, now: Instant) {
-        self.avoided = Some((host, now + AVOIDED));
+        self.avoided = Some((host, now + AVOID_DURATION));
     }
 
-    /// When to dial [`Self::leader`]; `None` if the client is not to change to it.
-    pub fn leader_due(&self) -> Option<Instant> {
+    /// When to dial [`Self::leader`]; `None` if the client should keep its host.
+    pub fn next_leader_dial_at(&self) -> Option<Instant> {
         self.leader.as_ref().map(|_| self.leader_due)
     }
 
     /// The leader's address, if an attempt to reach it is due. Schedules the next attempt.
-    pub fn leader(&mut self, now: Instant) -> Option<Address> {
+    pub fn leader_to_dial(&mut self, now: Instant) -> Option<Address> {
         let (_, leader) = self.leader.clone().filter(|_| now >= self.leader_due)?;
-        self.leader_due = now + self.leader_pause.next();
+        self.leader_due = now + self.leader_backoff.next();
         Some(leader)
     }
 }
@@ -165,8 +167,8 @@ mod tests {
     #[test]
     fn new_addresses_take_the_place_of_old_ones_but_not_of_given_ones() {
         let mut hosts = hosts(2, Instant::now());
-        hosts.learn((2..100).map(|at| Address::Tcp(at.to_string())));
-        let known = (0..ADDRESSES_MAX).filter_map(|_| hosts.next(None)).collect::<Vec<_>>();
+        hosts.add_addresses((2..100).map(|at| Address::Tcp(at.to_string())));
+        let known = (0..ADDRESSES_MAX).filter_map(|_| hosts.next_address(None)).collect::<Vec<_>>();
         let expected = [0, 1].into_iter().chain(38..100).filter_map(|at| tcp(&at.to_string())).collect::<Vec<_>>();
         assert_eq!(known, expected);
     }
@@ -175,56 +177,56 @@ mod tests {
     fn other_members_are_tried_at_once_if_one_was_reached() {
         let now = Instant::now();
         let mut hosts = hosts(1, now);
-        let rounds = |hosts: &mut Hosts| (1..).find(|_| hosts.failed(now) && hosts.needs_members());
+        let rounds = |hosts: &mut Hosts| (1..).find(|_| hosts.record_failure(now) && hosts.needs_members());
         assert_eq!(rounds(&mut hosts), Some(ROUNDS_BEFORE_MEMBERS));
-        hosts.lost(now, now);
-        hosts.learn(tcp("1"));
+        hosts.record_host_lost(now, now);
+        hosts.add_addresses(tcp("1"));
         assert_eq!(rounds(&mut hosts), Some(2), "both have failed");
     }
 
     #[test]
-    fn all_are_tried_in_turn_without_a_pause_between() {
+    fn all_addresses_are_tried_in_turn_before_a_backoff() {
         let now = Instant::now();
         let mut hosts = hosts(3, now);
         for name in ["0", "1", "2"] {
-            assert_eq!((hosts.next(None), hosts.due()), (tcp(name), now));
-            assert_eq!(hosts.failed(now), name == "2");
+            assert_eq!((hosts.next_address(None), hosts.next_dial_at()), (tcp(name), now));
+            assert_eq!(hosts.record_failure(now), name == "2");
         }
-        assert!(hosts.due() > now);
-        assert_eq!(hosts.next(None), tcp("0"));
-        assert_eq!(hosts.next(tcp("1").as_ref()), tcp("2"), "1 is the one that there is");
+        assert!(hosts.next_dial_at() > now);
+        assert_eq!(hosts.next_address(None), tcp("0"));
+        assert_eq!(hosts.next_address(tcp("1").as_ref()), tcp("2"), "1 is the current host");
     }
 
     #[test]
-    fn a_host_that_goes_at_once_is_not_dialled_at_once() {
+    fn a_short_lived_connection_is_followed_by_a_backoff() {
         let now = Instant::now();
         let mut hosts = hosts(1, now);
-        hosts.lost(now, now + STABLE / 2);
-        assert!(hosts.due() > now + STABLE / 2);
-        hosts.lost(now, now + STABLE);
-        assert_eq!(hosts.due(), now + STABLE);
-        assert_eq!(hosts.next(tcp("0").as_ref()), None, "there is no other");
+        hosts.record_host_lost(now, now + STABLE_CONNECTION_MIN / 2);
+        assert!(hosts.next_dial_at() > now + STABLE_CONNECTION_MIN / 2);
+        hosts.record_host_lost(now, now + STABLE_CONNECTION_MIN);
+        assert_eq!(hosts.next_dial_at(), now + STABLE_CONNECTION_MIN);
+        assert_eq!(hosts.next_address(tcp("0").as_ref()), None, "there is no other");
     }
 
     #[test]
     fn a_leader_that_is_not_reached_is_tried_less_and_less() {
         let now = Instant::now();
         let mut hosts = hosts(1, now);
-        assert_eq!((hosts.leader_due(), hosts.leader(now)), (None, None));
+        assert_eq!((hosts.next_leader_dial_at(), hosts.leader_to_dial(now)), (None, None));
         let leader = |id: NodeId| tcp(&id.to_string()).map(|address| (id, address));
-        hosts.follow(leader(7), now);
-        assert_eq!(hosts.leader(now), tcp("7"));
-        assert_eq!(hosts.leader(now), None);
-        hosts.follow(leader(7), now);
-        assert!(hosts.leader_due() > Some(now), "it is the same one");
-        let now = now + LEADER_PAUSE_MIN;
-        hosts.follow(leader(8), now);
-        assert_eq!(hosts.leader(now), tcp("8"));
-        hosts.follow(leader(9), now);
-        assert_eq!((hosts.leader(now), hosts.leader(now + LEADER_PAUSE_MIN)), (None, tcp("9")));
-        let now = now + 3 * LEADER_PAUSE_MIN;
+        hosts.set_leader(leader(7), now);
+        assert_eq!(hosts.leader_to_dial(now), tcp("7"));
+        assert_eq!(hosts.leader_to_dial(now), None);
+        hosts.set_leader(leader(7), now);
+        assert!(hosts.next_leader_dial_at() > Some(now), "it is the same one");
+        let now = now + LEADER_BACKOFF_MIN;
+        hosts.set_leader(leader(8), now);
+        assert_eq!(hosts.leader_to_dial(now), tcp("8"));
+        hosts.set_leader(leader(9), now);
+        assert_eq!((hosts.leader_to_dial(now), hosts.leader_to_dial(now + LEADER_BACKOFF_MIN)), (None, tcp("9")));
+        let now = now + 3 * LEADER_BACKOFF_MIN;
         hosts.avoid(7, now);
-        hosts.follow(leader(7), now);
-        assert_eq!((hosts.leader(now), hosts.leader(now + AVOIDED)), (None, tcp("7")));
+        hosts.set_leader(leader(7), now);
+        assert_eq!((hosts.leader_to_dial(now), hosts.leader_to_dial(now + AVOID_DURATION)), (None, tcp("7")));
     }
 }

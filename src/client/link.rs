@@ -11,11 +11,11 @@ use tokio::time::Instant;
 
 use super::options::Address;
 use crate::engine::NodeId;
-use crate::transport::client::dialer::{Reached, Unreached};
+use crate::transport::client::dialer::{ConnectError, HostConnection};
 use crate::transport::client::duplex::{Duplex, FRAME_BYTES_SOFT_MAX};
 use crate::transport::client::messages::ClientRequest;
 
-type Dial = Pin<Box<dyn Future<Output = Result<Reached, Unreached>>>>;
+type DialFuture = Pin<Box<dyn Future<Output = Result<HostConnection, ConnectError>>>>;
 
 /// An event that ends a wait.
 pub enum LinkEvent {
@@ -24,9 +24,9 @@ pub enum LinkEvent {
     /// Data or an error on the connection to the host.
     Host(Result<(), String>),
     /// Data or an error on the connection to the next host.
-    Successor(Result<(), String>),
+    NextHost(Result<(), String>),
     /// The end of an attempt to connect.
-    Dialled(Address, Box<Result<Reached, Unreached>>),
+    Dialled(Address, Box<Result<HostConnection, ConnectError>>),
 }
 
 /// All connections of a client.
@@ -34,9 +34,9 @@ pub enum LinkEvent {
 pub struct Links {
     pub host: Option<Link>,
     /// The next host. It replaces the host once it has opened the session.
-    pub successor: Option<Link>,
+    pub next_host: Option<Link>,
     /// The attempt to connect to this address.
-    pub dialling: Option<(Address, Dial)>,
+    pub dialling: Option<(Address, DialFuture)>,
 }
 
 impl Links {
@@ -46,8 +46,8 @@ impl Links {
         if let Some(Poll::Ready(polled)) = host.map(|link| link.poll(is_reading || !link.host.is_open, context)) {
             return Poll::Ready(LinkEvent::Host(polled));
         }
-        if let Some(Poll::Ready(polled)) = self.successor.as_mut().map(|link| link.poll(true, context)) {
-            return Poll::Ready(LinkEvent::Successor(polled));
+        if let Some(Poll::Ready(polled)) = self.next_host.as_mut().map(|link| link.poll(true, context)) {
+            return Poll::Ready(LinkEvent::NextHost(polled));
         }
         if let Some((address, dial)) = &mut self.dialling {
             if let Poll::Ready(dialled) = dial.as_mut().poll(context) {
@@ -86,12 +86,12 @@ pub struct Host {
     /// When the oldest unanswered heartbeat was sent. Any data from the host counts as an answer.
     pub unanswered_since: Option<Instant>,
     /// When to send the next heartbeat.
-    pub heartbeat: Instant,
+    pub next_heartbeat: Instant,
     /// Whether the host can list the holders of locks; `None` until it has reported that.
     pub lists_locks: Option<bool>,
 }
 
-/// The signs that a client needs another host.
+/// The health of a host, from which the client decides whether it needs another one.
 #[derive(Default)]
 pub struct HostHealth {
     /// The host is closing, or cannot serve this client: another host is needed.
@@ -115,7 +115,7 @@ impl HostHealth {
 
 impl Host {
     /// Whether to look for another host.
-    pub fn is_to_be_left(&self) -> bool {
+    pub fn needs_replacement(&self) -> bool {
         self.health.cannot_serve || self.health.lacks_leader
     }
 
@@ -128,8 +128,8 @@ impl Host {
 
 impl Link {
     /// A connection after its handshake.
-    pub fn new(reached: Reached, address: Address, now: Instant) -> Self {
-        let Reached { host: id, endpoint, duplex, .. } = reached;
+    pub fn new(reached: HostConnection, address: Address, now: Instant) -> Self {
+        let HostConnection { host: id, endpoint, duplex, .. } = reached;
         let host = Host {
             id,
             address,
@@ -141,7 +141,7 @@ impl Link {
             payload_bytes_max: 0,
             floor: 0,
             unanswered_since: None,
-            heartbeat: now,
+            next_heartbeat: now,
             lists_locks: None,
         };
         Self { duplex, host }
@@ -157,10 +157,10 @@ impl Link {
 
     /// Ready when bytes have arrived, or when all unsent bytes are written.
     pub fn poll(&mut self, is_reading: bool, context: &mut Context<'_>) -> Poll<Result<(), String>> {
-        let is_behind = self.duplex.unsent_bytes() > 0;
+        let has_unsent = self.duplex.unsent_bytes() > 0;
         match self.duplex.poll_write(context) {
-            Poll::Ready(Err(error)) => return Poll::Ready(Err(broken(&error))),
-            Poll::Ready(Ok(())) if is_behind => return Poll::Ready(Ok(())),
+            Poll::Ready(Err(error)) => return Poll::Ready(Err(connection_error_reason(&error))),
+            Poll::Ready(Ok(())) if has_unsent => return Poll::Ready(Ok(())),
             _ => {}
         }
         if !is_reading {
@@ -172,7 +172,7 @@ impl Link {
                 self.host.unanswered_since = None;
                 Ok(())
             }
-            Err(error) => Err(broken(&error)),
+            Err(error) => Err(connection_error_reason(&error)),
         })
     }
 
@@ -183,6 +183,6 @@ impl Link {
     }
 }
 
-pub fn broken(error: &io::Error) -> String {
+pub fn connection_error_reason(error: &io::Error) -> String {
     format!("the connection broke: {error}")
 }

@@ -1,6 +1,6 @@
 //! A client: a process that is not a node, but uses the cluster as a node does.
 //!
-//! The application talks to a client through the same [`Port`](crate::port::Port) as to a node's driver. One node of
+//! The application talks to a client through the same [`Port`] as to a node's driver. One node of
 //! the cluster, the client's *host*, proposes the client's commands, and the host's application computes the results.
 //! The client keeps each call until it has an outcome. If the host changes, the client sends all pending calls to the
 //! new one, in order. Replicas know the client's session and skip repeated commands.
@@ -26,8 +26,8 @@ mod session;
 #[cfg(test)]
 mod tests;
 
-pub use self::options::{Address, ClientOptions, Dialling};
-use crate::port::thread::{self, SpawnError, Spawned, Start, UnstartedClient};
+pub use self::options::{Address, ClientDialer, ClientOptions};
+use crate::port::thread::{self, SpawnError, SpawnOptions, Spawned, UnstartedClient};
 use crate::port::{Port, Status, Wake};
 
 /// Starts a client on a new thread. When the client has a session, the application gets
@@ -38,12 +38,12 @@ use crate::port::{Port, Status, Wake};
 /// # Errors
 /// The operating system cannot start a thread.
 pub fn spawn(options: ClientOptions, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
-    let start = Start {
+    let start = SpawnOptions {
         what: "client",
         name: "aioraft-client".to_owned(),
         dispatch: options.dispatch.clone(),
         applied: 0,
-        status: status(),
+        status: initial_status(),
         application,
     };
     thread::spawn(start, |port, wake| session::Client::new(options, port, wake).run())
@@ -51,10 +51,12 @@ pub fn spawn(options: ClientOptions, application: Box<dyn Wake>) -> Result<Spawn
 
 /// As [`spawn`], but for the thread of a node or of another client. The caller must send the [`UnstartedClient`] to
 /// that thread.
-pub fn beside(options: ClientOptions, application: Box<dyn Wake>) -> (Port, UnstartedClient) {
-    thread::beside(status(), application, |port, wake| session::Client::new(options, port, wake).run())
+pub fn create_unstarted(options: ClientOptions, application: Box<dyn Wake>) -> (Port, UnstartedClient) {
+    thread::create_unstarted(initial_status(), application, |port, wake| {
+        session::Client::new(options, port, wake).run()
+    })
 }
 
-fn status() -> Status {
+fn initial_status() -> Status {
     Status { role: "client", ..Status::default() }
 }

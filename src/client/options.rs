@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::engine::GroupId;
-pub use crate::transport::client::dialer::{Address, Dialling};
+pub use crate::transport::client::dialer::{Address, ClientDialer};
 
 /// The options of a client.
 #[derive(Clone, Debug)]
@@ -11,11 +11,11 @@ pub struct ClientOptions {
     /// The addresses of nodes, at least one. The first node that answers becomes the host.
     pub addresses: Vec<Address>,
     /// How to connect to them.
-    pub dialling: Dialling,
+    pub dialling: ClientDialer,
     /// After this time without a connection, the client's session expires: the outcome of its pending calls is unknown,
     /// and its locks are lost.
     pub session_ttl: Duration,
-    /// The group to use; `None` for the first one.
+    /// The group to use; `None` for the first group.
     pub group: Option<GroupId>,
     /// While the application has more bytes of results than this to process, the client reads nothing from its host.
     pub max_unapplied_bytes: usize,

@@ -27,14 +27,14 @@ pub struct Proposals {
     pending: VecDeque<Option<PendingProposal>>,
     count: usize,
     /// Number of the first proposal that was not sent on this connection.
-    unsent: u64,
+    first_unsent: u64,
     /// No deadline is earlier than this.
     next_deadline_ns: u64,
 }
 
 impl Default for Proposals {
     fn default() -> Self {
-        Self { first: 1, pending: VecDeque::new(), count: 0, unsent: 1, next_deadline_ns: u64::MAX }
+        Self { first: 1, pending: VecDeque::new(), count: 0, first_unsent: 1, next_deadline_ns: u64::MAX }
     }
 }
 
@@ -69,19 +69,19 @@ impl Proposals {
             self.pending.pop_front();
             self.first += 1;
         }
-        self.unsent = self.unsent.max(self.first);
+        self.first_unsent = self.first_unsent.max(self.first);
     }
 
     /// The next proposal to send on this connection, with its number. Marks it as sent.
     pub fn send_next(&mut self) -> Option<(u64, &PendingProposal)> {
         while self.has_unsent() {
-            let number = self.unsent;
+            let number = self.first_unsent;
             let at = usize::try_from(number - self.first).ok()?;
             if self.pending.get(at)?.is_none() {
-                self.unsent += 1;
+                self.first_unsent += 1;
                 continue;
             }
-            self.unsent += 1;
+            self.first_unsent += 1;
             let proposal = self.pending.get_mut(at)?.as_mut()?;
             proposal.attempts += 1;
             return Some((number, proposal));
@@ -90,37 +90,37 @@ impl Proposals {
     }
 
     /// Whether [`Self::send_next`] has slots left to check. Their proposals may all have ended. Replicas remember only
-    /// [`WINDOW`] numbers from the oldest pending one on, so later proposals must wait.
+    /// [`WINDOW`] proposal numbers, starting at the oldest pending one, so later proposals must wait.
     pub fn has_unsent(&self) -> bool {
-        self.unsent < self.first + (self.pending.len() as u64).min(WINDOW)
+        self.first_unsent < self.first + (self.pending.len() as u64).min(WINDOW)
     }
 
     /// Marks all proposals as not sent, because there is a new connection.
-    pub fn start_over(&mut self) {
-        self.unsent = self.first;
+    pub fn mark_all_unsent(&mut self) {
+        self.first_unsent = self.first;
     }
 
-    /// Removes and returns the proposals for which `is_over` is true.
-    pub fn take_where(&mut self, is_over: impl Fn(&PendingProposal) -> bool) -> Vec<PendingProposal> {
-        let over = self.pending.iter_mut().filter(|slot| slot.as_ref().is_some_and(&is_over));
-        let taken: Vec<_> = over.filter_map(Option::take).collect();
+    /// Removes and returns the proposals for which `predicate` is true.
+    pub fn take_where(&mut self, predicate: impl Fn(&PendingProposal) -> bool) -> Vec<PendingProposal> {
+        let matching = self.pending.iter_mut().filter(|slot| slot.as_ref().is_some_and(&predicate));
+        let taken: Vec<_> = matching.filter_map(Option::take).collect();
         self.count -= taken.len();
         self.trim();
         taken
     }
 
     /// Removes and returns the proposals that have timed out.
-    pub fn take_late(&mut self, now_ns: u64) -> Vec<PendingProposal> {
+    pub fn take_timed_out(&mut self, now_ns: u64) -> Vec<PendingProposal> {
         if now_ns < self.next_deadline_ns {
             return Vec::new();
         }
-        let late = self.take_where(|proposal| proposal.deadline_ns <= now_ns);
+        let timed_out = self.take_where(|proposal| proposal.deadline_ns <= now_ns);
         let deadlines = self.pending.iter().flatten().map(|proposal| proposal.deadline_ns);
         self.next_deadline_ns = deadlines.min().unwrap_or(u64::MAX);
-        late
+        timed_out
     }
 
-    /// When to call [`Self::take_late`] again.
+    /// When to call [`Self::take_timed_out`] again.
     pub fn next_deadline_ns(&self) -> u64 {
         self.next_deadline_ns
     }
@@ -130,7 +130,7 @@ impl Proposals {
 mod tests {
     use super::*;
 
-    fn proposed(token: Token, deadline_ns: u64) -> PendingProposal {
+    fn pending_proposal(token: Token, deadline_ns: u64) -> PendingProposal {
         PendingProposal { token, command: Command::new(b""), deadline_ns, attempts: 0 }
     }
 
@@ -139,17 +139,17 @@ mod tests {
     }
 
     #[test]
-    fn each_is_sent_once_on_a_connection_and_in_order_on_the_next() {
+    fn each_proposal_is_sent_once_per_connection_and_in_order() {
         let mut proposals = Proposals::default();
-        (10..14).for_each(|token| proposals.push(proposed(token, 9)));
+        (10..14).for_each(|token| proposals.push(pending_proposal(token, 9)));
         assert_eq!(sent(&mut proposals), [1, 2, 3, 4]);
         assert_eq!(proposals.take(2).map(|it| it.token), Some(11));
         assert!(proposals.take(2).is_none() && proposals.take(9).is_none() && proposals.take(0).is_none());
-        assert_eq!((proposals.floor(), proposals.len()), (1, 3), "1 waits still");
-        proposals.push(proposed(14, 9));
+        assert_eq!((proposals.floor(), proposals.len()), (1, 3), "proposal 1 is still pending");
+        proposals.push(pending_proposal(14, 9));
         assert!(proposals.has_unsent());
         assert_eq!(sent(&mut proposals), [5]);
-        proposals.start_over();
+        proposals.mark_all_unsent();
         assert_eq!(sent(&mut proposals), [1, 3, 4, 5]);
         assert!(!proposals.has_unsent());
         assert_eq!(proposals.take(1).map(|it| it.attempts), Some(2));
@@ -157,14 +157,14 @@ mod tests {
     }
 
     #[test]
-    fn the_late_are_found_once_and_leave_no_gap_in_the_floor() {
+    fn timed_out_proposals_are_returned_once_and_advance_the_floor() {
         let mut proposals = Proposals::default();
-        [5, 7, 5, u64::MAX].into_iter().for_each(|deadline| proposals.push(proposed(deadline, deadline)));
+        [5, 7, 5, u64::MAX].into_iter().for_each(|deadline| proposals.push(pending_proposal(deadline, deadline)));
         assert_eq!(proposals.next_deadline_ns(), 5);
-        assert!(proposals.take_late(4).is_empty());
-        assert_eq!(proposals.take_late(5).len(), 2);
+        assert!(proposals.take_timed_out(4).is_empty());
+        assert_eq!(proposals.take_timed_out(5).len(), 2);
         assert_eq!((proposals.floor(), proposals.next_deadline_ns()), (2, 7));
-        assert_eq!(proposals.take_late(7).len(), 1);
+        assert_eq!(proposals.take_timed_out(7).len(), 1);
         assert_eq!((proposals.floor(), proposals.next_deadline_ns(), proposals.len()), (4, u64::MAX, 1));
     }
 }

@@ -12,7 +12,7 @@ use super::answers::locks_unsupported;
 use super::calls::{Calls, PendingCall, Question};
 use super::deliveries::Deliveries;
 use super::hosts::Hosts;
-use super::link::{broken, Link, LinkEvent, Links};
+use super::link::{connection_error_reason, Link, LinkEvent, Links};
 use super::options::{Address, ClientOptions};
 use super::proposals::{PendingProposal, Proposals};
 use crate::engine::command::CommandKind;
@@ -20,8 +20,8 @@ use crate::engine::NodeId;
 use crate::port::{
     now_ns, CallEnd, Completion, Failure, Fatal, InboxBatch, Leadership, Port, Proposal, Request, Token,
 };
-use crate::transport::client::dialer::{Reached, Unreached};
-use crate::transport::client::messages::{request_bytes_max, ClientAsk, ClientRequest};
+use crate::transport::client::dialer::{ConnectError, HostConnection};
+use crate::transport::client::messages::{request_bytes_max, ClientRead, ClientRequest};
 use crate::transport::LogLimiter;
 
 /// The call number of heartbeats, which ask for the host's status. The application's calls have other numbers.
@@ -34,13 +34,13 @@ const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 const UNSENT_BYTES_MAX: usize = 1 << 20;
 
 /// How long a closing client tries to close its session on the host.
-const GOODBYE_TIMEOUT: Duration = Duration::from_millis(200);
+const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A client.
 pub struct Client {
     pub(super) options: ClientOptions,
     pub(super) application: ApplicationPort,
-    pub(super) session: OwnSession,
+    pub(super) session: SessionState,
     links: Links,
     pub(super) hosts: Hosts,
     pub(super) proposals: Proposals,
@@ -49,7 +49,7 @@ pub struct Client {
     pub(super) leadership: Leadership,
     pub(super) failures: DialFailures,
     /// If the client is closing: the deadline of pending calls.
-    closing_ns: Option<u64>,
+    close_deadline_ns: Option<u64>,
     pub(super) fatal: Option<Fatal>,
     /// Whether there are more proposals than one round sends.
     has_more: bool,
@@ -64,15 +64,15 @@ pub(super) struct ApplicationPort {
 
 /// The session of this client.
 #[derive(Default)]
-pub(super) struct OwnSession {
+pub(super) struct SessionState {
     /// Its id, or 0 if the client has no session.
     pub id: u64,
-    /// Whether the application's applied index follows the host's.
+    /// Whether the host reports each advance of its applied index to this client. See [`Request::Follow`].
     pub is_following: bool,
     /// Whether a session was ever open.
     pub has_started: bool,
     /// Whether the session outlives the client. See [`Request::KeepSession`].
-    pub is_kept: bool,
+    pub outlives_client: bool,
 }
 
 /// The state of a client's failed attempts to reach a node.
@@ -80,8 +80,8 @@ pub(super) struct OwnSession {
 pub(super) struct DialFailures {
     /// A node has redirected this client, so the next failure needs no warning.
     pub is_redirected: bool,
-    /// Consecutive nodes that have refused this client because of its options.
-    pub misconfigured: usize,
+    /// The number of consecutive nodes that have refused this client because of its options.
+    pub consecutive_refusals: usize,
     /// Why the last attempt to reach a node has failed.
     pub last_error: Option<String>,
     pub log_limiter: LogLimiter,
@@ -93,14 +93,14 @@ impl Client {
             hosts: Hosts::new(options.addresses.clone(), Instant::now()),
             options,
             application: ApplicationPort { port, wake, inbox: InboxBatch::default() },
-            session: OwnSession::default(),
+            session: SessionState::default(),
             links: Links::default(),
             proposals: Proposals::default(),
             calls: Calls::default(),
             deliveries: Deliveries::default(),
             leadership: Leadership::default(),
             failures: DialFailures::default(),
-            closing_ns: None,
+            close_deadline_ns: None,
             fatal: None,
             has_more: false,
         }
@@ -110,11 +110,11 @@ impl Client {
     pub async fn run(mut self) -> Option<Fatal> {
         if self.options.addresses.is_empty() {
             let message = "a client needs the address of at least one node".to_owned();
-            return Some(Fatal { is_misconfigured: true, ..Fatal::here(message) });
+            return Some(Fatal { is_misconfigured: true, ..Fatal::new(message) });
         }
         loop {
             self.take_inbox();
-            self.expire();
+            self.fail_timed_out_calls();
             self.check_hosts(Instant::now());
             self.send();
             self.deliver();
@@ -124,11 +124,11 @@ impl Client {
             match self.wait().await {
                 LinkEvent::Woken => {}
                 LinkEvent::Host(polled) => self.handle_host(polled),
-                LinkEvent::Successor(polled) => self.handle_successor(polled),
+                LinkEvent::NextHost(polled) => self.handle_next_host(polled),
                 LinkEvent::Dialled(address, dialled) => self.handle_dialled(address, *dialled),
             }
         }
-        self.end().await
+        self.shut_down().await
     }
 
     async fn wait(&mut self) -> LinkEvent {
@@ -193,17 +193,17 @@ impl Client {
                 return self.fail(token, Failure::Refused { reason });
             }
             Request::Alarm { .. }
-            | Request::Differs { .. }
+            | Request::ReportDifference { .. }
             | Request::OfferGroups { .. }
             | Request::OpenGroup { .. } => return,
             Request::KeepSession => {
-                self.session.is_kept = true;
+                self.session.outlives_client = true;
                 return;
             }
             Request::Client(client) => return client.start(),
             Request::Close { drain } => {
                 let until = now_ns().saturating_add(u64::try_from(drain.as_nanos()).unwrap_or(u64::MAX));
-                self.closing_ns = Some(self.closing_ns.map_or(until, |earlier| earlier.min(until)));
+                self.close_deadline_ns = Some(self.close_deadline_ns.map_or(until, |earlier| earlier.min(until)));
                 return;
             }
             #[cfg(test)]
@@ -213,16 +213,16 @@ impl Client {
     }
 
     /// Fails calls that have timed out.
-    fn expire(&mut self) {
+    fn fail_timed_out_calls(&mut self) {
         let now_ns = now_ns();
-        for PendingProposal { token, attempts, .. } in self.proposals.take_late(now_ns) {
+        for PendingProposal { token, attempts, .. } in self.proposals.take_timed_out(now_ns) {
             let failure = match attempts {
                 0 => Failure::TimedOutUnsent { reason: self.obstacle() },
                 _ => Failure::TimedOut,
             };
             self.fail(token, failure);
         }
-        for (number, PendingCall { token, .. }) in self.calls.take_late(now_ns) {
+        for (number, PendingCall { token, .. }) in self.calls.take_timed_out(now_ns) {
             if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) {
                 link.put(&ClientRequest::Cancel { call: number });
             }
@@ -241,7 +241,7 @@ impl Client {
         }
     }
 
-    fn show_obstacle(&self) {
+    fn set_status_obstacle(&self) {
         let obstacle = Some(self.obstacle());
         self.application.port.status.lock().obstacle = obstacle;
     }
@@ -250,8 +250,8 @@ impl Client {
     fn check_hosts(&mut self, now: Instant) {
         let (timeout, is_reading) = (self.options.dialling.silence_timeout, self.is_reading());
         let is_silent = |link: &Link| link.host.silence_deadline(timeout).is_some_and(|end| now >= end);
-        if self.links.successor.as_ref().is_some_and(is_silent) {
-            self.handle_successor(Err(format!("it did not open a session within {timeout:?}: is there a leader?")));
+        if self.links.next_host.as_ref().is_some_and(is_silent) {
+            self.handle_next_host(Err(format!("it did not open a session within {timeout:?}: is there a leader?")));
         }
         match &mut self.links.host {
             Some(link) if !is_reading && link.host.is_open => link.host.unanswered_since = None,
@@ -264,41 +264,42 @@ impl Client {
             }
             _ => {}
         }
-        if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && now >= link.host.heartbeat) {
-            link.host.heartbeat = now + timeout / HEARTBEATS_PER_TIMEOUT;
+        if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && now >= link.host.next_heartbeat)
+        {
+            link.host.next_heartbeat = now + timeout / HEARTBEATS_PER_TIMEOUT;
             if is_reading {
                 link.host.unanswered_since.get_or_insert(now);
             }
-            link.put(&ClientRequest::Ask { call: HEARTBEAT, timeout_ms: u64::MAX, ask: ClientAsk::Status });
+            link.put(&ClientRequest::Ask { call: HEARTBEAT, timeout_ms: u64::MAX, ask: ClientRead::Status });
         }
-        if self.dials_at().is_some_and(|due| now >= due) {
+        if self.next_dial_at().is_some_and(|due| now >= due) {
             self.dial(now);
         }
     }
 
     /// When to dial the next host, if one is needed.
-    fn dials_at(&self) -> Option<Instant> {
-        if self.links.dialling.is_some() || self.links.successor.is_some() {
+    fn next_dial_at(&self) -> Option<Instant> {
+        if self.links.dialling.is_some() || self.links.next_host.is_some() {
             return None;
         }
         match &self.links.host {
-            Some(link) if link.host.is_to_be_left() => Some(self.hosts.due()),
-            Some(link) if link.host.is_open && self.closing_ns.is_none() => self.hosts.leader_due(),
+            Some(link) if link.host.needs_replacement() => Some(self.hosts.next_dial_at()),
+            Some(link) if link.host.is_open && self.close_deadline_ns.is_none() => self.hosts.next_leader_dial_at(),
             Some(_) => None,
-            None => Some(self.hosts.due()),
+            None => Some(self.hosts.next_dial_at()),
         }
     }
 
     fn dial(&mut self, now: Instant) {
         let host = self.links.host.as_ref().map(|link| &link.host);
         let address = match host {
-            Some(host) if !host.is_to_be_left() => self.hosts.leader(now),
-            host => self.hosts.next(host.map(|host| &host.address)),
+            Some(host) if !host.needs_replacement() => self.hosts.leader_to_dial(now),
+            host => self.hosts.next_address(host.map(|host| &host.address)),
         };
         let Some(address) = address else {
             // The client needs another host, but knows no other address.
-            self.learn_members(host.map(|host| host.id));
-            self.hosts.failed(now);
+            self.add_member_addresses(host.map(|host| host.id));
+            self.hosts.record_failure(now);
             return;
         };
         let (dialling, target) = (self.options.dialling.clone(), address.clone());
@@ -307,49 +308,49 @@ impl Client {
 
     /// Adds the addresses of the members that the last host has reported, except for `host`. Adds none if the client
     /// was given only local sockets.
-    fn learn_members(&mut self, host: Option<NodeId>) {
+    fn add_member_addresses(&mut self, host: Option<NodeId>) {
         if !self.options.addresses.iter().any(|given| matches!(given, Address::Tcp(_))) {
             return;
         }
         let status = self.application.port.status.lock();
         let others = status.peers.iter().filter(|peer| Some(peer.id) != host && !peer.address.is_empty());
-        self.hosts.learn(others.map(|peer| Address::Tcp(peer.address.clone())));
+        self.hosts.add_addresses(others.map(|peer| Address::Tcp(peer.address.clone())));
     }
 
-    fn handle_dialled(&mut self, address: Address, dialled: Result<Reached, Unreached>) {
+    fn handle_dialled(&mut self, address: Address, dialled: Result<HostConnection, ConnectError>) {
         let now = Instant::now();
         match dialled {
             Ok(reached) if self.options.group.is_some() && !reached.serves_groups => {
                 let reason = format!("clients of node {} cannot use groups: upgrade it", reached.host);
-                self.unreached(&address, &reason, now);
+                self.handle_dial_failure(&address, &reason, now);
             }
             Ok(reached) => {
-                self.hosts.learn([address.clone()]);
+                self.hosts.add_addresses([address.clone()]);
                 let mut link = Link::new(reached, address, now);
-                self.open(&mut link);
-                self.failures.misconfigured = 0;
+                self.request_session(&mut link);
+                self.failures.consecutive_refusals = 0;
                 match &self.links.host {
                     None => {
                         self.links.host = Some(link);
-                        self.show_obstacle();
+                        self.set_status_obstacle();
                     }
-                    Some(_) => self.links.successor = Some(link),
+                    Some(_) => self.links.next_host = Some(link),
                 }
             }
             Err(error) => {
-                self.failures.misconfigured =
-                    if error.is_misconfiguration() { self.failures.misconfigured + 1 } else { 0 };
-                self.unreached(&address, &error.to_string(), now);
-                if !self.session.has_started && self.failures.misconfigured >= self.options.addresses.len() {
+                self.failures.consecutive_refusals =
+                    if error.is_misconfiguration() { self.failures.consecutive_refusals + 1 } else { 0 };
+                self.handle_dial_failure(&address, &error.to_string(), now);
+                if !self.session.has_started && self.failures.consecutive_refusals >= self.options.addresses.len() {
                     let message = format!("all nodes have refused this client; {address}: {error}");
-                    self.fatal = Some(Fatal { is_misconfigured: true, ..Fatal::here(message) });
+                    self.fatal = Some(Fatal { is_misconfigured: true, ..Fatal::new(message) });
                 }
             }
         }
     }
 
     /// Requests the client's session, or a new one if it has none.
-    pub(super) fn open(&mut self, link: &mut Link) {
+    pub(super) fn request_session(&mut self, link: &mut Link) {
         let ttl_ns = u64::try_from(self.options.session_ttl.as_nanos()).unwrap_or(u64::MAX);
         (link.host.session, link.host.since) = (self.session.id, Instant::now());
         link.put(&match self.options.group {
@@ -358,22 +359,22 @@ impl Client {
         });
     }
 
-    /// Handles a node that cannot become the host.
-    fn unreached(&mut self, address: &Address, reason: &str, now: Instant) {
-        let is_needed = self.links.host.as_ref().is_none_or(|link| link.host.is_to_be_left());
-        let is_round_over = is_needed && self.hosts.failed(now);
-        if is_needed {
+    /// Handles a failed attempt to make a node the host: it was not reached, or it opened no session.
+    fn handle_dial_failure(&mut self, address: &Address, reason: &str, now: Instant) {
+        let needs_host = self.links.host.as_ref().is_none_or(|link| link.host.needs_replacement());
+        let is_round_over = needs_host && self.hosts.record_failure(now);
+        if needs_host {
             if is_round_over && self.hosts.needs_members() {
-                self.learn_members(None);
+                self.add_member_addresses(None);
             }
             self.failures.last_error = Some(format!("{address}: {reason}"));
-            self.show_obstacle();
+            self.set_status_obstacle();
         }
         // A redirect needs no warning, unless all addresses have now failed in turn.
         if std::mem::take(&mut self.failures.is_redirected) && !is_round_over {
             tracing::debug!(%address, "the node at {address} redirects this client: {reason}");
         } else if self.failures.log_limiter.may_log((address.to_string(), reason), now) {
-            match is_needed {
+            match needs_host {
                 true => {
                     tracing::warn!(%address, "cannot reach a node of the cluster at {address}, still trying: {reason}")
                 }
@@ -388,35 +389,36 @@ impl Client {
         let Some(mut link) = self.links.host.take() else { return };
         match polled.and_then(|()| self.handle_answers(&mut link)) {
             Ok(()) => self.links.host = Some(link),
-            Err(reason) => self.lost(&link, &reason),
+            Err(reason) => self.handle_host_lost(&link, &reason),
         }
     }
 
-    fn handle_successor(&mut self, polled: Result<(), String>) {
-        let Some(mut link) = self.links.successor.take() else { return };
+    fn handle_next_host(&mut self, polled: Result<(), String>) {
+        let Some(mut link) = self.links.next_host.take() else { return };
         match polled.and_then(|()| self.handle_answers(&mut link)) {
             // Calls that the former host has not answered are sent again.
             Ok(()) if link.host.is_open || self.session.id == 0 => self.links.host = Some(link),
-            Ok(()) => self.links.successor = Some(link),
-            Err(reason) => self.unreached(&link.host.address, &reason, Instant::now()),
+            Ok(()) => self.links.next_host = Some(link),
+            Err(reason) => self.handle_dial_failure(&link.host.address, &reason, Instant::now()),
         }
     }
 
-    fn lost(&mut self, link: &Link, reason: &str) {
+    fn handle_host_lost(&mut self, link: &Link, reason: &str) {
         let (now, id, address) = (Instant::now(), link.host.id, &link.host.address);
         if !link.host.is_open {
-            return self.unreached(address, reason, now);
+            return self.handle_dial_failure(address, reason, now);
         }
-        self.hosts.lost(link.host.since, now);
+        self.hosts.record_host_lost(link.host.since, now);
         self.failures.last_error = Some(format!("{address}: {reason}"));
-        self.show_obstacle();
-        if self.closing_ns.is_none() && self.fatal.is_none() && !std::mem::take(&mut self.failures.is_redirected) {
+        self.set_status_obstacle();
+        if self.close_deadline_ns.is_none() && self.fatal.is_none() && !std::mem::take(&mut self.failures.is_redirected)
+        {
             tracing::warn!(host = id, %address, "the connection to node {id} is lost, looking for another one: {reason}");
         }
-        if self.links.successor.is_some() {
-            self.links.host = self.links.successor.take();
+        if self.links.next_host.is_some() {
+            self.links.host = self.links.next_host.take();
         } else {
-            self.show_disconnected();
+            self.set_status_disconnected();
         }
     }
 
@@ -451,14 +453,14 @@ impl Client {
         let (id, limit) = (link.host.id, link.host.payload_bytes_max);
         let flushed = link.duplex.flush();
         self.has_more = link.host.is_open && matches!(flushed, Ok(true)) && self.proposals.has_unsent();
-        if let Some(link) = self.links.successor.as_mut() {
+        if let Some(link) = self.links.next_host.as_mut() {
             // An error is handled when the connection is polled.
             let _ = link.duplex.flush();
         }
         for (number, bytes) in refused {
             let reason =
                 format!("the command has {bytes} bytes, and node {id} accepts at most {limit} (max_entry_bytes)");
-            self.proposal_refused(number, true, Failure::TooLong { reason });
+            self.fail_refused_proposal(number, true, Failure::TooLong { reason });
         }
         for (bytes, PendingCall { token, .. }) in too_long {
             let reason = format!(
@@ -468,12 +470,12 @@ impl Client {
             self.fail(token, Failure::TooLong { reason });
         }
         if let Err(error) = flushed {
-            self.handle_host(Err(broken(&error)));
+            self.handle_host(Err(connection_error_reason(&error)));
         }
     }
 
     /// Fails a proposal that the host has refused.
-    pub(super) fn proposal_refused(&mut self, number: u64, is_unsent: bool, refused: Failure) {
+    pub(super) fn fail_refused_proposal(&mut self, number: u64, is_unsent: bool, refused: Failure) {
         let Some(PendingProposal { token, attempts, .. }) = self.proposals.take(number) else { return };
         let failure = match (is_unsent && attempts <= 1, refused) {
             // An earlier host may have proposed it.
@@ -489,13 +491,13 @@ impl Client {
 
     /// Adds a completion after all results.
     pub(super) fn complete(&mut self, completion: Completion) {
-        self.deliveries.complete(completion);
+        self.deliveries.push_completion(completion);
     }
 
     /// Passes all results and completions to the application.
     fn deliver(&mut self) {
         let through = self.deliveries.through();
-        let completions = self.deliveries.all();
+        let completions = self.deliveries.completions_mut();
         if completions.is_empty() {
             return;
         }
@@ -513,25 +515,25 @@ impl Client {
         let (now, now_ns) = (Instant::now(), now_ns());
         let timeout = self.options.dialling.silence_timeout;
         let deadline_ns = self.proposals.next_deadline_ns().min(self.calls.next_deadline_ns());
-        let deadline_ns = deadline_ns.min(self.closing_ns.unwrap_or(u64::MAX));
+        let deadline_ns = deadline_ns.min(self.close_deadline_ns.unwrap_or(u64::MAX));
         // Without a deadline, `deadline_ns` is `u64::MAX`. The limit keeps the sum with `now` from overflowing.
         const WAIT_MAX: Duration = Duration::from_secs(3600);
         let mut until = now + Duration::from_nanos(deadline_ns.saturating_sub(now_ns)).min(WAIT_MAX);
-        for link in self.links.host.iter().chain(&self.links.successor) {
-            let heartbeat = Some(link.host.heartbeat).filter(|_| link.host.is_open);
+        for link in self.links.host.iter().chain(&self.links.next_host) {
+            let heartbeat = Some(link.host.next_heartbeat).filter(|_| link.host.is_open);
             until = heartbeat.into_iter().chain(link.host.silence_deadline(timeout)).fold(until, Instant::min);
         }
-        self.dials_at().map_or(until, |due| until.min(due))
+        self.next_dial_at().map_or(until, |due| until.min(due))
     }
 
     /// Whether the client is closing, and has all expected answers or no time left.
     fn is_drained(&self) -> bool {
-        // `closing_ns` is checked first, so that a client that is not closing does not scan its calls.
-        self.closing_ns
-            .is_some_and(|until| now_ns() >= until || !(self.proposals.len() > 0 || self.calls.expect_answers()))
+        // `close_deadline_ns` is checked first, so that a client that is not closing does not scan its calls.
+        self.close_deadline_ns
+            .is_some_and(|until| now_ns() >= until || !(self.proposals.len() > 0 || self.calls.expects_answers()))
     }
 
-    async fn end(mut self) -> Option<Fatal> {
+    async fn shut_down(mut self) -> Option<Fatal> {
         if self.fatal.is_some() {
             // The application fails its pending calls with this reason.
             return self.fatal;
@@ -544,11 +546,11 @@ impl Client {
         }
         self.deliver();
         if let Some(mut link) = self.links.host.take().filter(|link| link.host.is_open) {
-            if !self.session.is_kept {
+            if !self.session.outlives_client {
                 link.put(&ClientRequest::Close);
             }
             // If this fails, the session expires.
-            let _ = timeout(GOODBYE_TIMEOUT, link.disconnect()).await;
+            let _ = timeout(CLOSE_SESSION_TIMEOUT, link.disconnect()).await;
         }
         None
     }

@@ -16,10 +16,10 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use self::host::{Cluster, Host, Quirk, CLUSTER};
+use self::host::{Cluster, Host, HostFault, CLUSTER};
 use super::*;
 use crate::engine::command::{Command, CommandKind};
-use crate::port::{now_ns, CallEnd, ClaimAnswer, Completion, Failure, Proposal, Request, Token, Until};
+use crate::port::{now_ns, CallEnd, ClaimAnswer, Completion, Failure, Proposal, Request, Token, WatchUntil};
 use crate::test_log::TestLog;
 use crate::transport::admin::messages::ListedPeer;
 use crate::transport::client::messages::{request_bytes_max, REQUESTS_SPARE_BYTES};
@@ -33,13 +33,13 @@ fn run(test: impl Future<Output = ()>) {
     tokio::task::LocalSet::new().block_on(&runtime, test);
 }
 
-async fn soon<T>(what: &str, work: impl Future<Output = T>) -> T {
+async fn with_deadline<T>(what: &str, work: impl Future<Output = T>) -> T {
     timeout(DEADLINE, work).await.unwrap_or_else(|_| panic!("waited too long for {what}"))
 }
 
-struct WakeTest(Arc<Notify>);
+struct TestWaker(Arc<Notify>);
 
-impl Wake for WakeTest {
+impl Wake for TestWaker {
     fn wake(&self) {
         self.0.notify_one();
     }
@@ -48,14 +48,14 @@ impl Wake for WakeTest {
 fn options(addresses: Vec<Address>) -> ClientOptions {
     ClientOptions {
         addresses,
-        dialling: Dialling {
+        dialling: ClientDialer {
             cluster: CLUSTER.into(),
             connect_timeout: Duration::from_secs(2),
             handshake_timeout: Duration::from_secs(2),
             // The loss of a host is to be detected by the end of its connection, not by its silence.
             silence_timeout: 2 * DEADLINE,
             tls: None,
-            sends_mark: true,
+            sends_process_mark: true,
         },
         session_ttl: Duration::from_secs(30),
         max_unapplied_bytes: 1 << 20,
@@ -64,7 +64,7 @@ fn options(addresses: Vec<Address>) -> ClientOptions {
     }
 }
 
-fn at(host: &Host) -> Address {
+fn address_of_host(host: &Host) -> Address {
     Address::Tcp(host.address.to_string())
 }
 
@@ -80,7 +80,7 @@ struct App {
 impl App {
     fn new(options: ClientOptions) -> Self {
         let notify = Arc::new(Notify::new());
-        let spawned = spawn(options, Box::new(WakeTest(notify.clone()))).unwrap();
+        let spawned = spawn(options, Box::new(TestWaker(notify.clone()))).unwrap();
         Self { spawned, notify, seen: VecDeque::new(), results: Vec::new() }
     }
 
@@ -114,8 +114,8 @@ impl App {
                         let results = entries.iter().map(|it| (it.token.unwrap(), it.command.payload().to_vec()));
                         self.results.extend(results);
                         port.cursor.set_applied(*through);
-                        port.completions.consumed(*bytes);
-                        port.inbox.nudge();
+                        port.completions.mark_applied(*bytes);
+                        port.inbox.wake_driver();
                     }
                     if let Some(found) = find(&completion) {
                         return found;
@@ -128,19 +128,19 @@ impl App {
                 }
             }
         };
-        soon(what, search).await
+        with_deadline(what, search).await
     }
 
     /// Waits until there are `count` results.
-    async fn has_results(&mut self, count: usize) {
+    async fn wait_for_results(&mut self, count: usize) {
         let mut left = count.saturating_sub(self.results.len());
         while left > 0 {
-            let came = self.until("results", |it| match it {
+            let received = self.until("results", |it| match it {
                 Completion::Apply { entries, .. } => Some(entries.len()),
                 Completion::Ended(token, CallEnd::Failed(failure)) => panic!("{token} failed: {failure:?}"),
                 _ => None,
             });
-            left = left.saturating_sub(came.await);
+            left = left.saturating_sub(received.await);
         }
     }
 
@@ -184,20 +184,24 @@ fn commands_are_applied_in_order_and_their_results_come_back() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let host = Host::start(1, &cluster, NetworkOptions::default());
-        let mut app = App::started(options(vec![at(&host)])).await;
+        let mut app = App::started(options(vec![address_of_host(&host)])).await;
         app.propose(1..=1000, None);
-        app.has_results(1000).await;
+        app.wait_for_results(1000).await;
         assert_eq!(cluster.payloads(), payloads(1..=1000));
         assert!(app.results.iter().all(|(token, result)| token.to_le_bytes() == result[..]));
         assert_eq!(app.spawned.port.cursor.applied(), 1000);
         for token in 1001..=1010 {
             app.propose([token], None);
-            app.has_results(token as usize).await;
+            app.wait_for_results(token as usize).await;
         }
-        assert_eq!(host.floors_alone.get(), 0, "a frame for itself costs as much as a command");
+        assert_eq!(host.floor_only_frames.get(), 0, "a frame with only the floor costs as much as a command");
         assert_eq!(app.close(DEADLINE).await, []);
-        soon("the end of the session", host.until(|host| host.asked.borrow().contains(&"Close".to_owned()))).await;
-        soon("the end of the connection", host.until(|host| host.clients() == 0)).await;
+        with_deadline(
+            "the end of the session",
+            host.until(|host| host.requests.borrow().contains(&"Close".to_owned())),
+        )
+        .await;
+        with_deadline("the end of the connection", host.until(|host| host.clients() == 0)).await;
     });
 }
 
@@ -206,17 +210,17 @@ fn a_new_host_gets_everything_again_in_order_and_nothing_is_applied_twice() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let hosts = [1, 2, 3].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
-        hosts[0].quirk.set(Quirk::KeepsResults);
-        hosts[1].quirk.set(Quirk::Ignores);
-        let mut app = App::started(options(hosts.iter().map(|host| at(host)).collect())).await;
+        hosts[0].fault.set(HostFault::WithholdsResults);
+        hosts[1].fault.set(HostFault::IgnoresProposals);
+        let mut app = App::started(options(hosts.iter().map(|host| address_of_host(host)).collect())).await;
         app.propose(1..=300, None);
-        soon("the first host", hosts[0].until(|host| host.proposed.borrow().len() == 300)).await;
+        with_deadline("the first host", hosts[0].until(|host| host.proposed.borrow().len() == 300)).await;
         hosts[0].kill();
-        soon("the second host", hosts[1].until(|host| host.proposed.borrow().len() == 300)).await;
+        with_deadline("the second host", hosts[1].until(|host| host.proposed.borrow().len() == 300)).await;
         app.propose(301..=400, None);
-        soon("the rest", hosts[1].until(|host| host.proposed.borrow().len() == 400)).await;
+        with_deadline("the rest", hosts[1].until(|host| host.proposed.borrow().len() == 400)).await;
         hosts[1].kill();
-        app.has_results(400).await;
+        app.wait_for_results(400).await;
         assert_eq!(*hosts[2].proposed.borrow(), (1..=400).collect::<Vec<_>>());
         assert_eq!(cluster.payloads(), payloads(1..=400));
         assert_eq!(cluster.sessions.get(), 1);
@@ -228,64 +232,65 @@ fn a_timeout_reports_whether_the_command_was_sent() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let host = Host::start(1, &cluster, NetworkOptions::default());
-        host.quirk.set(Quirk::Ignores);
-        let mut app = App::started(options(vec![at(&host)])).await;
+        host.fault.set(HostFault::IgnoresProposals);
+        let mut app = App::started(options(vec![address_of_host(&host)])).await;
         app.propose([1], Some(Duration::from_millis(50)));
         assert_eq!(app.failure(1).await, Failure::TimedOut);
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let mut alone = App::new(options(vec![Address::Tcp(closed.to_string())]));
-        let port = alone.spawned.port.clone();
-        soon("a refused connection", async {
+        let mut unconnected = App::new(options(vec![Address::Tcp(closed.to_string())]));
+        let port = unconnected.spawned.port.clone();
+        with_deadline("a refused connection", async {
             while port.status.lock().obstacle.is_none() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         })
         .await;
-        alone.propose([2], Some(Duration::from_millis(50)));
-        let Failure::TimedOutUnsent { reason } = alone.failure(2).await else { panic!("it was never sent") };
+        unconnected.propose([2], Some(Duration::from_millis(50)));
+        let Failure::TimedOutUnsent { reason } = unconnected.failure(2).await else { panic!("it was never sent") };
         assert!(reason.contains(&closed.to_string()), "{reason}");
-        alone.request(Request::ReadBarrier { token: 3, deadline_ns: Some(now_ns()) });
-        assert!(matches!(alone.failure(3).await, Failure::TimedOutUnsent { .. }));
-        alone.propose([4], None);
-        assert_eq!(alone.close(Duration::ZERO).await, [(4, Failure::ClosedUnsent)]);
+        unconnected.request(Request::ReadBarrier { token: 3, deadline_ns: Some(now_ns()) });
+        assert!(matches!(unconnected.failure(3).await, Failure::TimedOutUnsent { .. }));
+        unconnected.propose([4], None);
+        assert_eq!(unconnected.close(Duration::ZERO).await, [(4, Failure::ClosedUnsent)]);
     });
 }
 
 #[test]
-fn a_client_goes_to_the_leader_and_loses_nothing_on_the_way() {
+fn a_client_switches_to_the_leader_and_loses_no_command() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
-        one.quirk.set(Quirk::Ignores);
-        let mut app = App::started(options(vec![at(&one)])).await;
+        one.fault.set(HostFault::IgnoresProposals);
+        let mut app = App::started(options(vec![address_of_host(&one)])).await;
         app.propose(1..=10, None);
-        soon("the first host", one.until(|host| host.proposed.borrow().len() == 10)).await;
+        with_deadline("the first host", one.until(|host| host.proposed.borrow().len() == 10)).await;
         *cluster.leader.borrow_mut() = (2, two.address.to_string());
         one.send_leader();
-        app.has_results(10).await;
+        app.wait_for_results(10).await;
         assert_eq!((cluster.payloads(), cluster.sessions.get()), (payloads(1..=10), 1));
-        soon("the end of the session", one.until(|host| host.clients() == 0)).await;
+        with_deadline("the end of the session", one.until(|host| host.clients() == 0)).await;
         assert_eq!(two.clients(), 1);
     });
 }
 
 #[test]
-fn a_client_stays_where_it_is_while_the_leader_cannot_be_reached() {
+fn a_client_keeps_its_host_while_the_leader_cannot_be_reached() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let host = Host::start(1, &cluster, NetworkOptions::default());
         let log = TestLog::default();
-        let mut app = App::started(ClientOptions { dispatch: log.dispatch(), ..options(vec![at(&host)]) }).await;
+        let mut app =
+            App::started(ClientOptions { dispatch: log.dispatch(), ..options(vec![address_of_host(&host)]) }).await;
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         *cluster.leader.borrow_mut() = (2, closed.to_string());
         host.send_leader();
-        app.until("the news", |it| match it {
+        app.until("the new leader", |it| match it {
             Completion::Leadership(it) if it.leader == Some(2) => Some(()),
             _ => None,
         })
         .await;
         app.propose(1..=10, None);
-        app.has_results(10).await;
+        app.wait_for_results(10).await;
         assert_eq!(app.close(DEADLINE).await, []);
         assert!(log.lines("is lost").is_empty());
     });
@@ -296,34 +301,34 @@ fn a_client_leaves_a_leader_whose_application_hangs() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
-        one.quirk.set(Quirk::Hangs);
+        one.fault.set(HostFault::Hangs);
         *cluster.leader.borrow_mut() = (1, one.address.to_string());
-        let mut options = options(vec![at(&one), at(&two)]);
+        let mut options = options(vec![address_of_host(&one), address_of_host(&two)]);
         options.dialling.silence_timeout = Duration::from_secs(1);
         let mut app = App::started(options).await;
         app.propose(1..=10, None);
-        app.has_results(10).await;
+        app.wait_for_results(10).await;
         two.send_leader();
         app.propose(11..=20, None);
-        app.has_results(20).await;
-        soon("the end of the session", one.until(|host| host.clients() == 0)).await;
+        app.wait_for_results(20).await;
+        with_deadline("the end of the session", one.until(|host| host.clients() == 0)).await;
         assert_eq!(two.clients(), 1);
     });
 }
 
 #[test]
-fn a_host_that_closes_sends_its_clients_away_before_it_ends() {
+fn a_closing_host_redirects_its_clients_before_it_ends() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
         let log = TestLog::default();
-        let addresses = vec![at(&one), at(&two)];
+        let addresses = vec![address_of_host(&one), address_of_host(&two)];
         let mut app = App::started(ClientOptions { dispatch: log.dispatch(), ..options(addresses) }).await;
         one.network.borrow().redirect_clients();
-        soon("the second host", two.until(|host| host.clients() == 1)).await;
-        soon("the end of the session", one.until(|host| host.clients() == 0)).await;
+        with_deadline("the second host", two.until(|host| host.clients() == 1)).await;
+        with_deadline("the end of the session", one.until(|host| host.clients() == 0)).await;
         app.propose(1..=10, None);
-        app.has_results(10).await;
+        app.wait_for_results(10).await;
         assert_eq!(two.proposed.borrow().len(), 10);
         assert!(log.lines("is lost").is_empty());
     });
@@ -334,16 +339,16 @@ fn a_client_leaves_a_host_without_a_leader_also_if_it_was_given_one_address() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
-        one.quirk.set(Quirk::LacksLeader);
+        one.fault.set(HostFault::LacksLeader);
         let address_of =
             |host: &Host| ListedPeer { id: host.id, address: host.address.to_string(), ..ListedPeer::default() };
         *cluster.peers.borrow_mut() = vec![address_of(&one), address_of(&two)];
-        let mut options = options(vec![at(&one)]);
+        let mut options = options(vec![address_of_host(&one)]);
         options.dialling.silence_timeout = Duration::from_secs(1);
         let mut app = App::started(options).await;
         app.propose(1..=10, None);
-        app.has_results(10).await;
-        soon("the end of the session", one.until(|host| host.clients() == 0)).await;
+        app.wait_for_results(10).await;
+        with_deadline("the end of the session", one.until(|host| host.clients() == 0)).await;
         assert_eq!((two.clients(), cluster.sessions.get()), (1, 1));
     });
 }
@@ -353,8 +358,8 @@ fn a_client_that_only_reads_leaves_a_host_whose_application_hangs() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
-        one.quirk.set(Quirk::Hangs);
-        let mut options = options(vec![at(&one), at(&two)]);
+        one.fault.set(HostFault::Hangs);
+        let mut options = options(vec![address_of_host(&one), address_of_host(&two)]);
         options.dialling.silence_timeout = Duration::from_secs(1);
         let mut app = App::started(options).await;
         app.request(Request::Query {
@@ -370,25 +375,25 @@ fn a_client_that_only_reads_leaves_a_host_whose_application_hangs() {
 }
 
 #[test]
-fn what_an_expired_session_had_sent_is_unknown_and_the_rest_goes_on() {
+fn sent_commands_of_an_expired_session_have_an_unknown_outcome_and_the_client_continues() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
-        one.quirk.set(Quirk::Ignores);
-        let mut app = App::started(options(vec![at(&one), at(&two)])).await;
+        one.fault.set(HostFault::IgnoresProposals);
+        let mut app = App::started(options(vec![address_of_host(&one), address_of_host(&two)])).await;
         app.propose([1], None);
-        app.request(Request::WatchClaim { token: 2, claim: 9, until: Until::Gone });
+        app.request(Request::WatchClaim { token: 2, claim: 9, until: WatchUntil::Ended });
         let acquire = Command::of(CommandKind::Coordination, b"\0");
         app.spawned.port.inbox.propose(Proposal { token: 3, command: acquire, deadline_ns: None });
-        soon("both proposals", one.until(|host| host.proposed.borrow().len() == 2)).await;
-        cluster.living.borrow_mut().clear();
+        with_deadline("both proposals", one.until(|host| host.proposed.borrow().len() == 2)).await;
+        cluster.live_sessions.borrow_mut().clear();
         one.kill();
         assert!(matches!(app.failure(1).await, Failure::Unknown { .. }));
         let lapsed = |it: &Completion| match it {
             Completion::Ended(2, CallEnd::Answered { answer, .. }) => Some(answer.clone()),
             _ => None,
         };
-        assert_eq!(app.until("the lost claim", lapsed).await, ClaimAnswer::Lapsed);
+        assert_eq!(app.until("the lost claim", lapsed).await, ClaimAnswer::NotHeld);
         // The command for a claim is proposed again, because the new session does not have the claim.
         let done = |it: &Completion| match it {
             Completion::Ended(3, CallEnd::Answered { answer, .. }) => Some(answer.clone()),
@@ -396,17 +401,17 @@ fn what_an_expired_session_had_sent_is_unknown_and_the_rest_goes_on() {
         };
         assert_eq!(app.until("the claim", done).await, ClaimAnswer::Done);
         app.propose([4], None);
-        app.has_results(1).await;
+        app.wait_for_results(1).await;
         assert_eq!((app.results[0].0, cluster.sessions.get()), (4, 2));
     });
 }
 
 #[test]
-fn questions_are_answered_and_asked_again_at_the_next_host() {
+fn calls_are_answered_and_pending_ones_are_sent_again_to_the_next_host() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
-        let mut app = App::started(options(vec![at(&one), at(&two)])).await;
+        let mut app = App::started(options(vec![address_of_host(&one), address_of_host(&two)])).await;
         let query = |token, payload: &[u8]| Request::Query {
             token,
             kind: CommandKind::Object,
@@ -415,7 +420,7 @@ fn questions_are_answered_and_asked_again_at_the_next_host() {
             deadline_ns: None,
         };
         app.request(query(1, b"how many?"));
-        app.has_results(1).await;
+        app.wait_for_results(1).await;
         assert_eq!(app.results, [(1, b"how many?".to_vec())]);
         app.request(query(2, b"wrong"));
         assert_eq!(app.failure(2).await, Failure::Refused { reason: "it is not known".into() });
@@ -428,44 +433,44 @@ fn questions_are_answered_and_asked_again_at_the_next_host() {
         app.request(Request::ReadBarrier { token: 4, deadline_ns: None });
         app.until("the barrier", |it| matches!(it, Completion::Ended(4, CallEnd::Barrier(0))).then_some(())).await;
         app.request(Request::Follow);
-        app.request(Request::WatchClaim { token: 5, claim: 9, until: Until::Holds });
-        let watches = |host: &Host| host.asked.borrow().iter().any(|asked| asked.starts_with("WatchClaim"));
-        soon("the watch", one.until(watches)).await;
+        app.request(Request::WatchClaim { token: 5, claim: 9, until: WatchUntil::Holds });
+        let watches = |host: &Host| host.requests.borrow().iter().any(|asked| asked.starts_with("WatchClaim"));
+        with_deadline("the watch", one.until(watches)).await;
         one.kill();
-        soon("the watch again", two.until(watches)).await;
-        soon("the wish to follow", two.until(|host| host.asked.borrow().contains(&"Follow".into()))).await;
+        with_deadline("the watch again", two.until(watches)).await;
+        with_deadline("the Follow request", two.until(|host| host.requests.borrow().contains(&"Follow".into()))).await;
         // A command of another client moves this client's cursor.
-        let mut other = App::started(options(vec![at(&two)])).await;
+        let mut other = App::started(options(vec![address_of_host(&two)])).await;
         other.propose([1], None);
-        other.has_results(1).await;
+        other.wait_for_results(1).await;
         app.until("the cursor", |it| matches!(it, Completion::Apply { through: 1, .. }).then_some(())).await;
     });
 }
 
 #[test]
-fn a_command_that_no_node_takes_is_refused_here() {
+fn the_client_itself_refuses_a_command_that_is_too_long() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let host = Host::start(1, &cluster, NetworkOptions::default());
-        let mut app = App::started(options(vec![at(&host)])).await;
+        let mut app = App::started(options(vec![address_of_host(&host)])).await;
         let command = Command::new(&vec![0; (1 << 20) + 1]);
         app.spawned.port.inbox.propose(Proposal { token: 1, command, deadline_ns: None });
         let Failure::TooLong { reason } = app.failure(1).await else { panic!("it was never sent") };
         assert!(reason.contains("1048577") && reason.contains("1048576"), "{reason}");
         app.propose([2], None);
-        app.has_results(1).await;
+        app.wait_for_results(1).await;
     });
 }
 
 #[test]
-fn a_question_that_is_too_long_ends_alone_and_the_longest_one_is_answered() {
+fn a_query_that_is_too_long_fails_without_affecting_other_calls() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         // The same limit for frames as in a node's driver.
         let host =
             NetworkOptions { client_frame_bytes_max: (1 << 20) + REQUESTS_SPARE_BYTES, ..NetworkOptions::default() };
         let host = Host::start(1, &cluster, host);
-        let mut app = App::started(options(vec![at(&host)])).await;
+        let mut app = App::started(options(vec![address_of_host(&host)])).await;
         let query = |token, bytes| {
             let payload = vec![b'?'; bytes];
             Request::Query { token, kind: CommandKind::Object, is_stale: true, payload, deadline_ns: None }
@@ -478,7 +483,7 @@ fn a_question_that_is_too_long_ends_alone_and_the_longest_one_is_answered() {
         app.request(query(3, longest));
         let Failure::TooLong { reason } = app.failure(2).await else { panic!("it was never sent") };
         assert!(reason.contains("max_entry_bytes"), "{reason}");
-        app.has_results(92).await;
+        app.wait_for_results(92).await;
         assert_eq!(cluster.sessions.get(), 1);
         assert_eq!(host.proposed.borrow().as_slice(), [1], "the connection went on");
     });
@@ -489,8 +494,8 @@ fn a_client_refused_by_all_stops_with_the_reason() {
     run(async {
         let cluster = Rc::new(Cluster::default());
         let host = Host::start(1, &cluster, NetworkOptions::default());
-        let right = options(vec![at(&host)]);
-        let dialling = Dialling { cluster: "bank".into(), ..right.dialling.clone() };
+        let right = options(vec![address_of_host(&host)]);
+        let dialling = ClientDialer { cluster: "bank".into(), ..right.dialling.clone() };
         for options in [ClientOptions { dialling, ..right.clone() }, ClientOptions { addresses: Vec::new(), ..right }] {
             let mut app = App::new(options);
             let fatal = app.until("the end", |it| match it {
@@ -505,7 +510,7 @@ fn a_client_refused_by_all_stops_with_the_reason() {
 }
 
 #[test]
-fn processes_of_the_same_machine_come_through_a_socket_file() {
+fn clients_on_the_same_machine_connect_through_a_unix_socket() {
     run(async {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("clients");
@@ -515,20 +520,20 @@ fn processes_of_the_same_machine_come_through_a_socket_file() {
         let host = Host::start(1, &cluster, NetworkOptions::default());
         host.serve_at(&path);
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(matches!(ClientSocket::bind(&path), Err(SocketError::Taken(_))));
+        assert!(matches!(ClientSocket::bind(&path), Err(SocketError::InUse(_))));
         // A process that hangs accepts no connections. Its full queue must not block a node that starts.
-        let hangs = directory.path().join("hangs");
+        let hung_path = directory.path().join("hangs");
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None).unwrap();
-        socket.bind(&SockAddr::unix(&hangs).unwrap()).unwrap();
+        socket.bind(&SockAddr::unix(&hung_path).unwrap()).unwrap();
         socket.listen(0).unwrap();
-        let _waits = UnixStream::connect(&hangs).unwrap();
-        assert!(matches!(ClientSocket::bind(&hangs), Err(SocketError::Taken(_))));
+        let _queued_connection = UnixStream::connect(&hung_path).unwrap();
+        assert!(matches!(ClientSocket::bind(&hung_path), Err(SocketError::InUse(_))));
         // A client on the same machine keeps its host when the leader changes.
         *cluster.leader.borrow_mut() = (2, "127.0.0.1:1".into());
         let mut app = App::started(options(vec![Address::Unix(path.clone())])).await;
         host.send_leader();
         app.propose(1..=1000, None);
-        app.has_results(1000).await;
+        app.wait_for_results(1000).await;
         assert_eq!(cluster.payloads(), payloads(1..=1000));
         assert_eq!(app.close(DEADLINE).await, []);
         host.kill();
@@ -537,9 +542,9 @@ fn processes_of_the_same_machine_come_through_a_socket_file() {
                 tokio::task::yield_now().await
             }
         };
-        soon("the end of the socket's file", removed).await;
+        with_deadline("the end of the socket's file", removed).await;
         std::fs::write(&path, "precious").unwrap();
-        assert!(matches!(ClientSocket::bind(&path), Err(SocketError::Occupied(_))));
+        assert!(matches!(ClientSocket::bind(&path), Err(SocketError::NotASocket(_))));
         assert_eq!(std::fs::read(&path).unwrap(), b"precious");
     });
 }

@@ -1,8 +1,8 @@
 //! Simulated faults, for tests of clusters whose nodes run in one process.
 //!
 //! All nodes of such a cluster share one [`InjectedFaults`]. Each node applies the faults to what it receives
-//! ([`Arrivals`]). So a partition behaves like a network that drops packets: connections stay open, and no node gets an
-//! error.
+//! ([`FaultFilter`]). So a partition behaves like a network that drops packets: connections stay open, and no node gets
+//! an error.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,10 +19,10 @@ type Direction = (NodeId, NodeId);
 
 /// The present faults. The nodes of a cluster share them with the test.
 #[derive(Clone, Default)]
-pub struct InjectedFaults(Arc<Mutex<Table>>);
+pub struct InjectedFaults(Arc<Mutex<FaultTable>>);
 
 #[derive(Default)]
-struct Table {
+struct FaultTable {
     cut: BTreeSet<Direction>,
     lossy: BTreeMap<Direction, f64>,
     slow: BTreeMap<Direction, Duration>,
@@ -42,7 +42,7 @@ enum Delivery {
 impl InjectedFaults {
     /// Creates a table without faults. `seed` determines which messages a lossy direction loses.
     pub fn new(seed: u64) -> Self {
-        Self(Arc::new(Mutex::new(Table { random: fastrand::Rng::with_seed(seed), ..Table::default() })))
+        Self(Arc::new(Mutex::new(FaultTable { random: fastrand::Rng::with_seed(seed), ..FaultTable::default() })))
     }
 
     /// Drops everything from `from` to `to`, or stops doing so.
@@ -82,18 +82,18 @@ impl InjectedFaults {
     }
 
     /// Whether the application of this node hangs.
-    pub fn hangs(&self, node: NodeId) -> bool {
+    pub fn is_hung(&self, node: NodeId) -> bool {
         self.0.lock().hung.get(&node).is_some_and(|times| *times > 0)
     }
 
-    /// Ends this node as if its process were killed. It sends nothing more, and writes nothing after the write in
+    /// Ends `node` as if its process were killed. It sends nothing more, and writes nothing after the write in
     /// progress.
     pub fn crash(&self, node: NodeId) {
         self.0.lock().crashing.insert(node);
     }
 
     /// Whether this node must crash now. This clears the request, so only the node itself calls it.
-    pub fn crashes(&self, node: NodeId) -> bool {
+    pub fn take_crash_request(&self, node: NodeId) -> bool {
         self.0.lock().crashing.remove(&node)
     }
 
@@ -101,7 +101,7 @@ impl InjectedFaults {
         self.0.lock().cut.contains(&direction)
     }
 
-    fn fate(&self, direction: Direction) -> Delivery {
+    fn decide_delivery(&self, direction: Direction) -> Delivery {
         let mut table = self.0.lock();
         if table.cut.contains(&direction) {
             return Delivery::Lost;
@@ -115,65 +115,67 @@ impl InjectedFaults {
     }
 }
 
-/// What one node has received, before the faults are applied.
-pub struct Arrivals {
+/// Applies the faults to the events that one node receives, and keeps the delayed events until they are due.
+pub struct FaultFilter {
     faults: InjectedFaults,
     me: NodeId,
     /// For each peer, the delayed events in order, with the time at which each is due.
-    held: BTreeMap<NodeId, VecDeque<(Instant, NetworkEvent)>>,
+    delayed: BTreeMap<NodeId, VecDeque<(Instant, NetworkEvent)>>,
 }
 
-impl Arrivals {
+impl FaultFilter {
     /// Creates a queue without events, for the node `me`.
     pub fn new(faults: InjectedFaults, me: NodeId) -> Self {
-        Self { faults, me, held: BTreeMap::new() }
+        Self { faults, me, delayed: BTreeMap::new() }
     }
 
-    /// Removes from `occurred` what is lost or delayed, and adds what is due.
-    pub fn pass(&mut self, occurred: &mut Vec<NetworkEvent>, now: Instant) {
-        let mut delivered = Vec::with_capacity(occurred.len());
-        for event in occurred.drain(..) {
+    /// Removes the lost and the delayed events from `events`, and adds the delayed events that are now due.
+    pub fn apply(&mut self, events: &mut Vec<NetworkEvent>, now: Instant) {
+        let mut delivered = Vec::with_capacity(events.len());
+        for event in events.drain(..) {
             let Some(peer) = sender(&event) else {
                 if let NetworkEvent::Down { peer, .. } = &event {
-                    self.held.remove(peer);
+                    self.delayed.remove(peer);
                 }
                 delivered.push(event);
                 continue;
             };
-            let fate = self.faults.fate((peer, self.me));
-            let held = self.held.entry(peer).or_default();
-            let before = held.back().map_or(now, |(due, _)| *due);
-            match (fate, &event) {
+            let delivery = self.faults.decide_delivery((peer, self.me));
+            let delayed = self.delayed.entry(peer).or_default();
+            let last_due = delayed.back().map_or(now, |(due, _)| *due);
+            match (delivery, &event) {
                 // Nodes rely on TCP to deliver a report about the cluster's formation, and do not always send it again.
                 // So it is delayed instead of dropped.
-                (Delivery::Lost, NetworkEvent::Formation { .. }) => held.push_back((before.max(now + RESEND), event)),
+                (Delivery::Lost, NetworkEvent::Formation { .. }) => {
+                    delayed.push_back((last_due.max(now + RESEND_DELAY), event))
+                }
                 (Delivery::Lost, _) => {}
-                (Delivery::Delayed(by), _) => held.push_back((before.max(now + by), event)),
-                (Delivery::Delivered, _) if held.is_empty() => delivered.push(event),
-                (Delivery::Delivered, _) => held.push_back((before, event)),
+                (Delivery::Delayed(by), _) => delayed.push_back((last_due.max(now + by), event)),
+                (Delivery::Delivered, _) if delayed.is_empty() => delivered.push(event),
+                (Delivery::Delivered, _) => delayed.push_back((last_due, event)),
             }
         }
         self.release(now, &mut delivered);
-        *occurred = delivered;
+        *events = delivered;
     }
 
     /// When the next delayed message is due.
-    pub fn next(&self) -> Option<Instant> {
-        self.held.values().filter_map(|held| held.front()).map(|(due, _)| *due).min()
+    pub fn next_due(&self) -> Option<Instant> {
+        self.delayed.values().filter_map(|delayed| delayed.front()).map(|(due, _)| *due).min()
     }
 
     fn release(&mut self, now: Instant, delivered: &mut Vec<NetworkEvent>) {
-        for (peer, held) in &mut self.held {
-            while let Some((due, event)) = held.pop_front() {
+        for (peer, delayed) in &mut self.delayed {
+            while let Some((due, event)) = delayed.pop_front() {
                 if due > now {
-                    held.push_front((due, event));
+                    delayed.push_front((due, event));
                     break;
                 }
                 // Random loss was decided on arrival. Only a cut is checked again here.
                 let is_cut = self.faults.is_cut((*peer, self.me));
                 match event {
                     NetworkEvent::Formation { .. } if is_cut => {
-                        held.push_front((now + RESEND, event));
+                        delayed.push_front((now + RESEND_DELAY, event));
                         break;
                     }
                     event if !is_cut => delivered.push(event),
@@ -185,7 +187,7 @@ impl Arrivals {
 }
 
 /// How long a [`NetworkEvent::Formation`] is delayed each time that it would be lost.
-const RESEND: Duration = Duration::from_millis(50);
+const RESEND_DELAY: Duration = Duration::from_millis(50);
 
 /// Returns the node that sent this event; `None` for events that this node has detected itself.
 fn sender(event: &NetworkEvent) -> Option<NodeId> {
@@ -198,15 +200,15 @@ fn sender(event: &NetworkEvent) -> Option<NodeId> {
         | NetworkEvent::Formation { from, .. }
         | NetworkEvent::SnapshotReceived { from, .. } => Some(*from),
         NetworkEvent::Up { .. }
-        | NetworkEvent::Routed { .. }
+        | NetworkEvent::Rerouted { .. }
         | NetworkEvent::Down { .. }
-        | NetworkEvent::Ended { .. }
-        | NetworkEvent::Exited { .. }
+        | NetworkEvent::ProcessEnded { .. }
+        | NetworkEvent::ProcessExited { .. }
         | NetworkEvent::SnapshotSent { .. }
-        | NetworkEvent::Asked { .. }
-        | NetworkEvent::ToolLeft { .. }
-        | NetworkEvent::Client { .. }
-        | NetworkEvent::ClientLeft { .. }
+        | NetworkEvent::ToolRequest { .. }
+        | NetworkEvent::ToolDisconnected { .. }
+        | NetworkEvent::ClientRequests { .. }
+        | NetworkEvent::ClientDisconnected { .. }
         | NetworkEvent::ClientExited { .. }
         | NetworkEvent::Refused { .. } => None,
     }
@@ -216,7 +218,7 @@ fn sender(event: &NetworkEvent) -> Option<NodeId> {
 mod tests {
     use super::*;
     use crate::storage;
-    use crate::storage::snapshot::{Form, Head};
+    use crate::storage::snapshot::{Head, SnapshotForm};
 
     const NOTHING: [NodeId; 0] = [];
 
@@ -230,7 +232,7 @@ mod tests {
 
     /// Returns a snapshot of one chunk.
     fn snapshot(from: NodeId) -> NetworkEvent {
-        let head = Head { group: 1, index: 70, term: 3, form: Form::Bytes, meta: Vec::new() };
+        let head = Head { group: 1, index: 70, term: 3, form: SnapshotForm::Bytes, meta: Vec::new() };
         let mut writer = storage::memory::open().snapshots.create(&head).unwrap();
         writer.write_chunk(b"state").unwrap();
         NetworkEvent::SnapshotReceived { from, group: 1, message: Box::default(), file: writer.finish().unwrap() }
@@ -240,74 +242,74 @@ mod tests {
         events.iter().filter_map(sender).collect()
     }
 
-    fn passed(arrivals: &mut Arrivals, events: Vec<NetworkEvent>, now: Instant) -> Vec<NodeId> {
+    fn delivered_from(arrivals: &mut FaultFilter, events: Vec<NetworkEvent>, now: Instant) -> Vec<NodeId> {
         let mut events = events;
-        arrivals.pass(&mut events, now);
+        arrivals.apply(&mut events, now);
         senders(&events)
     }
 
     #[test]
-    fn a_cut_way_loses_what_is_sent_on_it_in_one_direction() {
+    fn a_cut_drops_messages_in_one_direction_only() {
         let (faults, now) = (InjectedFaults::default(), Instant::now());
-        let (mut one, mut two) = (Arrivals::new(faults.clone(), 1), Arrivals::new(faults.clone(), 2));
+        let (mut one, mut two) = (FaultFilter::new(faults.clone(), 1), FaultFilter::new(faults.clone(), 2));
         faults.cut(2, 1, true);
-        assert_eq!(passed(&mut one, vec![message(2), message(3)], now), [3]);
-        assert_eq!(passed(&mut two, vec![message(1)], now), [1]);
+        assert_eq!(delivered_from(&mut one, vec![message(2), message(3)], now), [3]);
+        assert_eq!(delivered_from(&mut two, vec![message(1)], now), [1]);
         faults.heal();
-        assert_eq!(passed(&mut one, vec![message(2)], now), [2]);
+        assert_eq!(delivered_from(&mut one, vec![message(2)], now), [2]);
     }
 
     #[test]
-    fn a_cut_way_lets_no_snapshot_pass() {
+    fn a_cut_drops_snapshots() {
         let (faults, now) = (InjectedFaults::default(), Instant::now());
-        let mut arrivals = Arrivals::new(faults.clone(), 1);
+        let mut arrivals = FaultFilter::new(faults.clone(), 1);
         faults.cut(2, 1, true);
-        assert_eq!(passed(&mut arrivals, vec![snapshot(2), snapshot(3)], now), [3]);
+        assert_eq!(delivered_from(&mut arrivals, vec![snapshot(2), snapshot(3)], now), [3]);
         faults.heal();
-        assert_eq!(passed(&mut arrivals, vec![snapshot(2)], now), [2]);
+        assert_eq!(delivered_from(&mut arrivals, vec![snapshot(2)], now), [2]);
         // Events that this node has detected itself are not affected.
         faults.cut(2, 1, true);
         let mut events = vec![NetworkEvent::SnapshotSent { to: 2, group: 1, index: 70, outcome: Ok(()) }];
-        arrivals.pass(&mut events, now);
+        arrivals.apply(&mut events, now);
         assert_eq!(events.len(), 1);
     }
 
     #[test]
-    fn what_is_delayed_keeps_its_order_and_is_gone_with_its_connection() {
+    fn delayed_messages_keep_their_order_and_are_lost_with_their_connection() {
         let (faults, now, by) = (InjectedFaults::default(), Instant::now(), Duration::from_millis(100));
-        let mut arrivals = Arrivals::new(faults.clone(), 1);
+        let mut arrivals = FaultFilter::new(faults.clone(), 1);
         faults.delay(2, 1, by);
-        assert_eq!(passed(&mut arrivals, vec![message(2)], now), NOTHING);
+        assert_eq!(delivered_from(&mut arrivals, vec![message(2)], now), NOTHING);
         // Without the delay, later messages must still not overtake earlier ones.
         faults.heal();
-        assert_eq!(passed(&mut arrivals, vec![message(2), message(3)], now), [3]);
-        assert_eq!(arrivals.next(), Some(now + by));
-        assert_eq!(passed(&mut arrivals, vec![], now + by), [2, 2]);
+        assert_eq!(delivered_from(&mut arrivals, vec![message(2), message(3)], now), [3]);
+        assert_eq!(arrivals.next_due(), Some(now + by));
+        assert_eq!(delivered_from(&mut arrivals, vec![], now + by), [2, 2]);
         faults.delay(2, 1, by);
         let down = NetworkEvent::Down { peer: 2, reason: String::new(), clean: false };
-        assert_eq!(passed(&mut arrivals, vec![message(2), down], now), NOTHING);
-        assert_eq!(arrivals.next(), None);
+        assert_eq!(delivered_from(&mut arrivals, vec![message(2), down], now), NOTHING);
+        assert_eq!(arrivals.next_due(), None);
     }
 
     #[test]
-    fn a_report_on_the_formation_arrives_when_the_way_is_whole_again() {
+    fn a_formation_report_arrives_once_the_cut_is_healed() {
         let (faults, now) = (InjectedFaults::default(), Instant::now());
-        let mut arrivals = Arrivals::new(faults.clone(), 1);
+        let mut arrivals = FaultFilter::new(faults.clone(), 1);
         faults.cut(2, 1, true);
-        assert_eq!(passed(&mut arrivals, vec![report(2)], now), NOTHING);
-        assert_eq!(passed(&mut arrivals, vec![], now + RESEND), NOTHING);
+        assert_eq!(delivered_from(&mut arrivals, vec![report(2)], now), NOTHING);
+        assert_eq!(delivered_from(&mut arrivals, vec![], now + RESEND_DELAY), NOTHING);
         faults.heal();
-        assert_eq!(passed(&mut arrivals, vec![], now + RESEND), NOTHING);
-        assert_eq!(passed(&mut arrivals, vec![], now + 2 * RESEND), [2]);
+        assert_eq!(delivered_from(&mut arrivals, vec![], now + RESEND_DELAY), NOTHING);
+        assert_eq!(delivered_from(&mut arrivals, vec![], now + 2 * RESEND_DELAY), [2]);
     }
 
     #[test]
-    fn a_seed_decides_what_a_lossy_way_loses() {
+    fn the_seed_determines_which_messages_are_lost() {
         let arrived = |seed| {
             let faults = InjectedFaults::new(seed);
             faults.drop(2, 1, 0.5);
-            let mut arrivals = Arrivals::new(faults, 1);
-            (0..100).map(|_| passed(&mut arrivals, vec![message(2)], Instant::now()).len()).collect::<Vec<_>>()
+            let mut arrivals = FaultFilter::new(faults, 1);
+            (0..100).map(|_| delivered_from(&mut arrivals, vec![message(2)], Instant::now()).len()).collect::<Vec<_>>()
         };
         assert_eq!(arrived(7), arrived(7));
         assert_ne!(arrived(7), arrived(8));
@@ -316,13 +318,13 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_costs_no_more_messages() {
+    fn a_delay_does_not_increase_the_loss_rate() {
         let (faults, now, by) = (InjectedFaults::new(7), Instant::now(), Duration::from_millis(100));
         faults.drop(2, 1, 0.5);
         faults.delay(2, 1, by);
-        let mut arrivals = Arrivals::new(faults, 1);
-        passed(&mut arrivals, (0..1000).map(|_| message(2)).collect(), now);
-        let count = passed(&mut arrivals, vec![], now + by).len();
+        let mut arrivals = FaultFilter::new(faults, 1);
+        delivered_from(&mut arrivals, (0..1000).map(|_| message(2)).collect(), now);
+        let count = delivered_from(&mut arrivals, vec![], now + by).len();
         assert!((400..600).contains(&count), "{count} of 1000");
     }
 }

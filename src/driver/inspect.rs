@@ -19,7 +19,9 @@ use super::start::StartError;
 use crate::engine::command::{self, CommandKind};
 use crate::engine::formation::{FormationStage, Identities};
 use crate::engine::snapshot::Meta;
-use crate::engine::{Engine, EngineSettings, Fault, GroupId, Now, Opening, Replicated, SnapshotPolicy, FIRST_GROUP};
+use crate::engine::{
+    Engine, EngineSettings, Fault, GroupId, InitialState, Now, ReplicatedState, SnapshotPolicy, FIRST_GROUP,
+};
 use crate::holders::Holders;
 use crate::node::identity::{self, NodeRecord};
 use crate::storage::disk::{self, LogContents};
@@ -66,15 +68,15 @@ impl From<StorageError> for InspectError {
 }
 
 /// Reports on a data directory. If a running node uses it, the report shows the state at some recent moment. This
-/// function writes nothing and keeps no lock. The report shows the first group in full, or the `wanted` one if there is
-/// one of that name.
+/// function writes nothing and keeps no lock. The report shows the first group in full, or the group `selected` if the
+/// directory has a group of that name.
 ///
 /// # Errors
 ///
 /// `dir` is not a data directory, or cannot be read. Damage is not an error: the report describes it.
-pub fn inspect(dir: &Path, wanted: Option<&GroupName>) -> Result<Report, InspectError> {
+pub fn inspect(dir: &Path, selected: Option<&GroupName>) -> Result<Report, InspectError> {
     for attempt in 1..=ATTEMPTS {
-        match look(dir, wanted) {
+        match try_inspect(dir, selected) {
             // A file that is missing in a directory in use may have been removed during this attempt, so try again.
             Ok(Some(report)) if report.damage.is_empty() || !report.is_locked || attempt == ATTEMPTS => {
                 return Ok(report);
@@ -92,9 +94,9 @@ pub fn inspect(dir: &Path, wanted: Option<&GroupName>) -> Result<Report, Inspect
 /// has been started there. Reads neither snapshots nor the log's entries.
 ///
 /// # Errors
-/// The record cannot be read. A node must not take such a directory for a new one: each attempt to start would ask the
-/// cluster for another id, and leave a member that never runs.
-pub fn recorded(dir: &Path) -> Result<Option<NodeRecord>, StartError> {
+/// The record cannot be read. A node must not treat the directory as new in that case: each attempt to start would ask
+/// the cluster for another id, and leave a member that never runs.
+pub fn stored_node_record(dir: &Path) -> Result<Option<NodeRecord>, StartError> {
     let mut attempts_left = ATTEMPTS;
     loop {
         attempts_left -= 1;
@@ -110,11 +112,11 @@ pub fn recorded(dir: &Path) -> Result<Option<NodeRecord>, StartError> {
         };
         let stored = view.log.as_ref().and_then(|log| log.node_records.get(identity::KEY));
         if let Some(stored) = stored {
-            let read = |source| StartError::Record { dir: dir.display().to_string(), source };
-            return NodeRecord::read(stored).map(Some).map_err(read);
+            let record_error = |source| StartError::Record { dir: dir.display().to_string(), source };
+            return NodeRecord::read(stored).map(Some).map_err(record_error);
         }
         let is_locked = view.is_locked;
-        let is_changing = is_locked || !view.still_holds(dir)?;
+        let is_changing = is_locked || !view.is_still_valid(dir)?;
         match view.damage.into_iter().next() {
             None => return Ok(None),
             Some(_) if is_changing && attempts_left > 0 => {}
@@ -127,21 +129,21 @@ pub fn recorded(dir: &Path) -> Result<Option<NodeRecord>, StartError> {
     }
 }
 
-/// Returns `None` if the directory changed while it was read.
-fn look(dir: &Path, wanted: Option<&GroupName>) -> Result<Option<Report>, StorageError> {
+/// Reads the directory once. Returns `None` if it changed meanwhile.
+fn try_inspect(dir: &Path, selected: Option<&GroupName>) -> Result<Option<Report>, StorageError> {
     let mut view = disk::view(dir)?;
     let mut report = Report {
         data_dir: dir.to_path_buf(),
         is_locked: view.is_locked,
         format: view.format,
-        guard: view.guard.map(|guard| GuardReport { guard, found: view.log.as_ref().map(|log| log.sequence) }),
+        guard: view.guard.map(|guard| GuardReport { guard, found_batch: view.log.as_ref().map(|log| log.sequence) }),
         damage: view.damage.iter().map(ToString::to_string).collect(),
         ..Report::default()
     };
     let log = view.log.take();
     report.read_node(log.as_ref());
-    report.read_groups(log, wanted)?;
-    Ok(view.still_holds(dir)?.then_some(report))
+    report.read_groups(log, selected)?;
+    Ok(view.is_still_valid(dir)?.then_some(report))
 }
 
 impl Report {
@@ -157,8 +159,8 @@ impl Report {
         }
     }
 
-    fn read_groups(&mut self, log: Option<LogContents>, wanted: Option<&GroupName>) -> Result<(), StorageError> {
-        let snapshots = self.data_dir.join(disk::SNAPSHOTS);
+    fn read_groups(&mut self, log: Option<LogContents>, selected: Option<&GroupName>) -> Result<(), StorageError> {
+        let snapshots = self.data_dir.join(disk::SNAPSHOTS_DIR);
         let state = log.as_ref().and_then(|log| log.groups.get(&FIRST_GROUP).cloned());
         let (Some(mut log), Some(mut state)) = (log, state) else {
             if self.node.is_some() {
@@ -180,15 +182,16 @@ impl Report {
             let created = log.groups.keys().next_back().copied().filter(|group| *group <= state.last_index);
             state.hard_state.commit = state.hard_state.commit.max(created.unwrap_or(0));
             if let Some(record @ NodeRecord { stage: FormationStage::Formed(founders), .. }) = &self.node {
-                let opening = Opening { group: FIRST_GROUP, state, snapshot, durable: None, is_fresh: false };
-                match go_on(record, founders, opening, log.reader.clone()) {
+                let opening =
+                    InitialState { group: FIRST_GROUP, state, snapshot, durable: None, is_new_cluster: false };
+                match replay_committed(record, founders, opening, log.reader.clone()) {
                     Ok(replicated) => self.replicated = Some(replicated),
                     Err(error) => self.damage.push(error),
                 }
             }
         }
         let table = self.replicated.as_ref().map(|replicated| replicated.groups.clone());
-        self.read_others(&mut log, snapshots, &table.or(former_table).unwrap_or_default(), wanted);
+        self.read_other_groups(&mut log, snapshots, &table.or(former_table).unwrap_or_default(), selected);
         Ok(())
     }
 
@@ -209,7 +212,7 @@ impl Report {
         }
     }
 
-    /// Checks the snapshots of all groups, and returns those that the log names.
+    /// Checks the snapshots of all groups, and returns those to which the log refers.
     fn read_snapshots(&mut self, dir: &Path, log: &LogContents) -> Result<SnapshotsByGroup, StorageError> {
         let named = log.groups.values().filter_map(|state| {
             snapshot::snapshot_name(state).unwrap_or_else(|error| {
@@ -222,7 +225,7 @@ impl Report {
         self.snapshots = viewed.files;
         self.damage.extend(viewed.damage.iter().map(ToString::to_string));
         let mut snapshots = SnapshotsByGroup::new();
-        for (name, head) in viewed.named {
+        for (name, head) in viewed.in_use {
             match Meta::decode(&head.meta) {
                 Ok(meta) => drop(snapshots.insert(name.group, (name, meta))),
                 Err(error) => self.damage.push(StartError::Snapshot(error).to_string()),
@@ -235,12 +238,12 @@ impl Report {
 /// Runs an engine that applies all entries known to be committed, and returns the replicated state. The engine gets no
 /// ticks and no messages, and its effects are ignored, so it does nothing but apply. `founders` are the first voters of
 /// the group.
-pub(crate) fn go_on(
+pub(crate) fn replay_committed(
     record: &NodeRecord,
     founders: &Identities,
-    opening: Opening,
+    opening: InitialState,
     reader: Arc<dyn LogReader>,
-) -> Result<Replicated, String> {
+) -> Result<ReplicatedState, String> {
     let settings = EngineSettings {
         id: record.id,
         // The number of the next start, as the node would use it: the log must not contain commands of that start yet.
@@ -256,12 +259,12 @@ pub(crate) fn go_on(
         max_message_bytes: READ_BYTES,
         max_inflight_messages: 1,
         max_uncommitted_bytes: READ_BYTES,
-        max_fresh_bytes: 0,
+        max_buffered_bytes: 0,
         entry_cache_bytes: 0,
-        snapshots: SnapshotPolicy { possible: false, entries: u64::MAX, bytes: u64::MAX, trail: 0 },
+        snapshots: SnapshotPolicy { is_supported: false, entries: u64::MAX, bytes: u64::MAX, trail: 0 },
         has_objects: true,
     };
-    let applied = catch_unwind(AssertUnwindSafe(|| -> Result<Replicated, Fault> {
+    let applied = catch_unwind(AssertUnwindSafe(|| -> Result<ReplicatedState, Fault> {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let mut engine = Engine::new(&settings, opening, reader, &logger)?;
         loop {

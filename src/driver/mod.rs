@@ -6,7 +6,7 @@
 //! | [`faults`] | simulated faults, for tests |
 //! | [`options`] | the options of a node |
 //! | `start` | opens the data directory, and listens |
-//! | `node` | the driver's loop: each round handles one batch. It also publishes the status, and answers tools |
+//! | `node` | the driver's loop: each round handles one batch. It also publishes the status, and serves operators |
 //! | `persister` | the persist thread, which writes the log |
 //! | [`inspect`] | reports what a data directory contains, without a node |
 //! | [`recover`] | continues a cluster that has lost its majority for good, from one data directory |
@@ -38,7 +38,7 @@ pub fn read_node_record(bytes: &[u8]) {
 pub use options::{Listen, NodeOptions};
 
 use crate::clock;
-use crate::port::thread::{self, SpawnError, Spawned, Start};
+use crate::port::thread::{self, SpawnError, SpawnOptions, Spawned};
 use crate::port::{self, capture, Status, Wake};
 
 /// Starts a node on its own thread. A completion reports whether it has started:
@@ -47,7 +47,7 @@ use crate::port::{self, capture, Status, Wake};
 /// # Errors
 /// The operating system cannot create the thread.
 pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
-    let start = Start {
+    let start = SpawnOptions {
         what: "node",
         name: format!("aioraft-{}", options.id),
         dispatch: options.dispatch.clone(),

@@ -21,14 +21,14 @@ use tokio::time::Instant;
 use self::admin::AdminCalls;
 use self::data_dir::DataDir;
 use self::groups::GroupPorts;
-use self::status::Reported;
+use self::status::StatusState;
 use super::capture::Captures;
 use super::clock;
-use super::faults::Arrivals;
+use super::faults::FaultFilter;
 use super::options::NodeOptions;
 use super::persister::{Persister, PersisterEnd};
-use super::port::{Completion, Ended, Fatal, InboxBatch, Port, Request};
-use super::start::{self, Listening, Resumed, StartError, Started};
+use super::port::{Completion, Exclusion, Fatal, InboxBatch, Port, Request};
+use super::start::{self, ListenGuard, Resumed, StartError, Started};
 use crate::engine::formation::Identity;
 use crate::engine::{Fault, NodeId};
 use crate::ids::LED_GROUPS;
@@ -36,9 +36,9 @@ use crate::node::gate::Gate;
 use crate::node::identity::NodeRecord;
 use crate::node::output::ToClient;
 use crate::node::round::{round, Environment as _};
-use crate::node::{Moment, Node, Packet, Replica, Routes, APPLY_BYTES};
+use crate::node::{ClockReading, Node, Packet, Replica, Routes, APPLY_BATCH_BYTES};
 use crate::port::results::CommandOutcome;
-use crate::port::thread::WakeLoop;
+use crate::port::thread::DriverWaker;
 use crate::storage::disk::LOG_BYTES;
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
@@ -46,12 +46,12 @@ use crate::transport::client::messages::Reply;
 use crate::transport::{self, Events, LogLimiter, Network, NetworkEvent};
 
 /// How long to wait until the network has written its last messages.
-const NETWORK_STOP: Duration = Duration::from_millis(500);
+const NETWORK_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait until the peers have closed their connections, after this node has announced that it closes.
-const GOODBYE: Duration = Duration::from_millis(200);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Identities of the data directories that this process has opened.
-static OPENED: Mutex<BTreeSet<Identity>> = Mutex::new(BTreeSet::new());
+static OPENED_DIRECTORIES: Mutex<BTreeSet<Identity>> = Mutex::new(BTreeSet::new());
 
 /// Why the node stops without being asked to.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +65,7 @@ enum Stop {
     #[error("the test that this node runs in has crashed it")]
     Crashed,
     #[error(transparent)]
-    Ended(#[from] Ended),
+    Ended(#[from] Exclusion),
     #[error("the consensus engine panicked, so this node stops and leaves its log as it is; please report this: {0}")]
     Panic(String),
 }
@@ -82,7 +82,7 @@ impl From<Fault> for Stop {
 
 impl From<Stop> for Fatal {
     fn from(stop: Stop) -> Self {
-        Self { is_disk: matches!(stop, Stop::Storage(_)), ..Self::here(stop.to_string()) }
+        Self { is_disk_failure: matches!(stop, Stop::Storage(_)), ..Self::new(stop.to_string()) }
     }
 }
 
@@ -92,7 +92,7 @@ pub async fn run(mut options: NodeOptions, port: Port, wake: Arc<Notify>) -> Opt
     let id = options.id;
     let fatal = match started.and_then(|started| Driver::new(options, started, port, wake)) {
         Ok(driver) => driver.run().await,
-        Err(error) => Some(Fatal { is_misconfigured: error.is_misconfiguration(), ..Fatal::here(error.to_string()) }),
+        Err(error) => Some(Fatal { is_misconfigured: error.is_misconfiguration(), ..Fatal::new(error.to_string()) }),
     };
     if let Some(Fatal { message, .. }) = &fatal {
         tracing::error!(node = id, "{message}");
@@ -102,26 +102,26 @@ pub async fn run(mut options: NodeOptions, port: Port, wake: Arc<Notify>) -> Opt
 
 impl Routes for Network {
     fn is_connected(&self, peer: NodeId) -> bool {
-        self.connected(peer)
+        self.is_connected(peer)
     }
 
-    fn all_connected(&self) -> Vec<NodeId> {
-        Network::all_connected(self)
+    fn connected_peers(&self) -> Vec<NodeId> {
+        Network::connected_peers(self)
     }
 
     fn address_of(&self, peer: NodeId) -> Option<String> {
         Network::address_of(self, peer)
     }
 
-    fn dialled_at(&self, peer: NodeId) -> Option<String> {
-        Network::dialled_at(self, peer)
+    fn last_dialled_address(&self, peer: NodeId) -> Option<String> {
+        Network::last_dialled_address(self, peer)
     }
 
-    fn trouble(&self, peer: NodeId) -> Option<String> {
-        Network::trouble(self, peer)
+    fn dial_error(&self, peer: NodeId) -> Option<String> {
+        Network::dial_error(self, peer)
     }
 
-    fn listens_at(&self) -> String {
+    fn listen_address(&self) -> String {
         self.local_address().to_string()
     }
 
@@ -134,8 +134,8 @@ struct Driver {
     id: NodeId,
     options: NodeOptions,
     node: Node,
-    /// The moment from which the node's time is measured.
-    begun: Instant,
+    /// When the driver started. The node's time is measured from this instant.
+    started_at: Instant,
     data: DataDir,
     network: Network,
     incoming: Incoming,
@@ -143,7 +143,7 @@ struct Driver {
     /// The ports of the other groups.
     groups: GroupPorts,
     wake: Arc<Notify>,
-    reported: Reported,
+    reported: StatusState,
     /// Limits how often the same message is logged.
     log_limiter: LogLimiter,
     /// Pending calls of operators' tools.
@@ -153,7 +153,7 @@ struct Driver {
 /// The port of the first group: the queues and the shared state between the driver and the application.
 struct FirstPort {
     port: Port,
-    /// What the application has sent. Kept from round to round, to reuse the memory.
+    /// The proposals and requests that the application has sent. Kept from round to round, to reuse the memory.
     inbox: InboxBatch,
     /// Messages to the application, which gets them at the end of the round.
     completions: Vec<Completion>,
@@ -166,15 +166,16 @@ impl FirstPort {
     }
 }
 
-/// What comes in from the network: the node's address, the gate for connections, and their events.
+/// The receiving side of the network: the listening socket, the gate that admits connections, and the connections'
+/// events.
 struct Incoming {
-    listening: Option<Listening>,
+    listening: Option<ListenGuard>,
     gate: Rc<Gate>,
     events: Events,
     /// Delays or drops received events, if a test simulates faults.
-    arrivals: Option<Arrivals>,
-    /// Kept from round to round, to reuse the memory.
-    occurred: Vec<NetworkEvent>,
+    fault_filter: Option<FaultFilter>,
+    /// The network events of the current round. Kept from round to round, to reuse the memory.
+    event_buffer: Vec<NetworkEvent>,
 }
 
 impl Driver {
@@ -187,56 +188,57 @@ impl Driver {
             tls,
         } = started;
         let name = format!("aioraft-log-{}", options.id);
-        let cannot = |source| StartError::Listen { address: "the node's address".into(), source };
+        let listen_error = |source| StartError::Listen { address: "the node's address".into(), source };
         let persister =
             Persister::start(writer, wake.clone(), name, options.dispatch.clone()).map_err(StartError::Thread)?;
         let events = Events::new(wake.clone());
         let gate = Rc::new(Gate::new(members.clone(), wake.clone(), options.tuning.admin_from));
-        let network_options = transport::NetworkOptions { tls: tls.map(Rc::new), ..options.tuning.network() };
+        let network_options = transport::NetworkOptions { tls: tls.map(Rc::new), ..options.tuning.network_options() };
         let mut network =
             Network::start(listener, options.id, gate.clone(), network_options, events.clone(), snapshots.clone())
-                .map_err(cannot)?;
+                .map_err(listen_error)?;
         if let Some(socket) = client_socket {
             network.serve_clients(socket);
         }
-        for (peer, addresses) in members.borrow().dialled(&options.members) {
+        for (peer, addresses) in members.borrow().peers_to_dial(&options.members) {
             network.set_peer(peer, addresses);
         }
         let completions = vec![Completion::Listening { address: network.local_address() }];
         if let Some(faults) = &options.faults {
             // Clears a request to crash that was meant for an earlier start of this node.
-            faults.crashes(options.id);
+            faults.take_crash_request(options.id);
         }
         let NodeRecord { boot, identity, .. } = members.borrow().record.clone();
-        let mut settings = options.for_node();
-        // If this process has run the node before, the application may still be working under that start's locks.
-        settings.frees_earlier_locks &= OPENED.lock().insert(identity);
+        let mut settings = options.node_settings();
+        // If this process has run the node before, the application may still be doing work that the locks of that
+        // earlier start protect. So this start does not free them.
+        settings.frees_earlier_locks &= OPENED_DIRECTORIES.lock().insert(identity);
         let captures =
-            Captures::new(options.id, snapshots.clone(), Box::new(WakeLoop(wake.clone())), options.dispatch.clone());
+            Captures::new(options.id, snapshots.clone(), Box::new(DriverWaker(wake.clone())), options.dispatch.clone());
         let begun = Instant::now();
         let mut driver = Self {
             id: options.id,
             node: Node::new(
                 settings,
-                Replica::new(engine, port.results.clone(), APPLY_BYTES),
+                Replica::new(engine, port.results.clone(), APPLY_BATCH_BYTES),
                 groups,
                 members,
                 moment(begun),
             ),
-            begun,
+            started_at: begun,
             data: DataDir::new(persister, snapshots, captures),
             network,
             incoming: Incoming {
                 listening,
                 gate,
                 events,
-                arrivals: options.faults.clone().map(|faults| Arrivals::new(faults, options.id)),
-                occurred: Vec::new(),
+                fault_filter: options.faults.clone().map(|faults| FaultFilter::new(faults, options.id)),
+                event_buffer: Vec::new(),
             },
             first: FirstPort { port, inbox: InboxBatch::default(), completions },
             groups: GroupPorts::default(),
             wake,
-            reported: Reported::default(),
+            reported: StatusState::default(),
             log_limiter: LogLimiter::default(),
             admin_calls: AdminCalls::default(),
             options,
@@ -255,20 +257,20 @@ impl Driver {
                 Ok(Ok(ControlFlow::Break(()))) => break None,
                 Ok(Err(Stop::Ended(ended))) => {
                     self.answer_all_tools(ended);
-                    self.node.handle_ended(ended, &self.network);
-                    break Some(Fatal { ended: Some(ended), ..Fatal::here(ended.to_string()) });
+                    self.node.handle_exclusion(ended, &self.network);
+                    break Some(Fatal { exclusion: Some(ended), ..Fatal::new(ended.to_string()) });
                 }
                 Ok(Err(stop)) => break Some(stop.into()),
-                Err(panic) => break Some(self.reason_of(panic.as_ref()).into()),
+                Err(panic) => break Some(self.panic_reason(panic.as_ref()).into()),
             }
         };
         if outcome.is_none() {
             self.node.close(&self.network);
         }
-        let clean = outcome.as_ref().is_none_or(|fatal| fatal.ended.is_some());
+        let clean = outcome.as_ref().is_none_or(|fatal| fatal.exclusion.is_some());
         self.node.finish(clean);
         // This fails only if a snapshot cannot be read, which no longer matters: the node ends anyway.
-        let _ = self.carry_out();
+        let _ = self.run_outputs();
         self.groups.close_all(outcome.as_ref());
         self.first.push();
         self.shut_down(clean).await;
@@ -276,7 +278,7 @@ impl Driver {
     }
 
     /// Returns why the engine panicked. raft-rs panics if it cannot read the log, which is an error of the disk.
-    fn reason_of(&self, panic: &(dyn std::any::Any + Send)) -> Stop {
+    fn panic_reason(&self, panic: &(dyn std::any::Any + Send)) -> Stop {
         if let Some(failure) = self.node.take_read_failure() {
             return failure.into();
         }
@@ -287,13 +289,13 @@ impl Driver {
 
     async fn wait(&mut self) {
         let wakes = self.node.sleep();
-        let mut until = self.begun + wakes.up;
+        let mut until = self.started_at + wakes.up;
         let deadline = Duration::from_nanos(wakes.boottime_ns.saturating_sub(clock::boottime_ns()));
         if let Some(deadline) = Instant::now().checked_add(deadline) {
             until = until.min(deadline);
         }
-        if let Some(late) = self.incoming.arrivals.as_ref().and_then(Arrivals::next) {
-            until = until.min(late);
+        if let Some(next_arrival) = self.incoming.fault_filter.as_ref().and_then(FaultFilter::next_due) {
+            until = until.min(next_arrival);
         }
         tokio::select! {
             biased;
@@ -305,7 +307,7 @@ impl Driver {
     }
 
     fn round(&mut self) -> Result<ControlFlow<()>, Stop> {
-        if self.options.faults.as_ref().is_some_and(|faults| faults.crashes(self.id)) {
+        if self.options.faults.as_ref().is_some_and(|faults| faults.take_crash_request(self.id)) {
             return Err(Stop::Crashed);
         }
         round(self)
@@ -366,7 +368,7 @@ impl Driver {
 
     /// Sets the applied index at which the application must wake this thread, because a client waits for it.
     fn set_awaited_index(&self) {
-        if self.first.port.cursor.set_awaited(self.node.awaited_of_application(self.node.replica.group)) {
+        if self.first.port.cursor.set_awaited(self.node.next_awaited_index(self.node.replica.group)) {
             self.wake.notify_one();
         }
     }
@@ -406,10 +408,10 @@ impl Driver {
         }
     }
 
-    /// The disk is almost full, or the log much too long: the engines take snapshots, and remove the whole log before
-    /// them.
-    fn make_room(&mut self) {
-        self.node.handle_shortage();
+    /// Frees disk space when the disk is almost full or the log is much too long. Each engine takes a snapshot, and
+    /// removes its whole log up to that snapshot.
+    fn free_disk_space(&mut self) {
+        self.node.handle_disk_shortage();
         let free_bytes = self.data.figures.free_bytes;
         if free_bytes < LOG_BYTES && self.may_log("short of room") {
             let free_mib = free_bytes >> 20;
@@ -426,8 +428,9 @@ impl Driver {
     }
 
     /// Warns of a slow disk. If an fsync takes a large part of the election timeout, a cluster can lose its leader
-    /// (rule P4). An fsync that hangs is reported before it ends.
-    fn watch_disk(&mut self, took: Duration, verb: &str) {
+    /// (rule P4). An fsync that hangs is reported before it ends. `verb` is the phrase before the duration in the
+    /// warning.
+    fn warn_if_disk_is_slow(&mut self, took: Duration, verb: &str) {
         let slow = took > self.options.tuning.election_timeout / 2;
         if slow && self.may_log("slow disk") {
             let fsync_ms = took.as_millis() as u64;
@@ -441,10 +444,10 @@ impl Driver {
         }
     }
 
-    fn take_event(&mut self, event: NetworkEvent) {
+    fn handle_network_event(&mut self, event: NetworkEvent) {
         match event {
-            NetworkEvent::Asked { connection, request } => self.take_request(connection, request),
-            NetworkEvent::ToolLeft { connection } => self.admin_calls.forget(connection),
+            NetworkEvent::ToolRequest { connection, request } => self.handle_admin_request(connection, request),
+            NetworkEvent::ToolDisconnected { connection } => self.admin_calls.forget(connection),
             event => self.node.handle(event, &self.network),
         }
     }
@@ -464,12 +467,12 @@ impl Driver {
         }
         for request in inbox.requests.drain(..) {
             match request {
-                Request::Differs { peer, difference } => {
+                Request::ReportDifference { peer, difference } => {
                     match difference {
                         Some(difference) => self.reported.differences.insert(peer, difference),
                         None => self.reported.differences.remove(&peer),
                     };
-                    self.reported.is_old = true;
+                    self.reported.is_stale = true;
                 }
                 Request::Client(client) => client.start(),
                 Request::OpenGroup { group, port, takes_snapshots } => self.open_group(group, port, takes_snapshots),
@@ -484,8 +487,8 @@ impl Driver {
         Ok(())
     }
 
-    fn application_hangs(&self) -> bool {
-        self.options.faults.as_ref().is_some_and(|faults| faults.hangs(self.id))
+    fn is_application_hung(&self) -> bool {
+        self.options.faults.as_ref().is_some_and(|faults| faults.is_hung(self.id))
     }
 
     /// Ends the network and the persist thread within a limited time. After a failure, the limit is shorter and nothing
@@ -493,21 +496,21 @@ impl Driver {
     async fn shut_down(mut self, clean: bool) {
         self.incoming.listening = None;
         if clean {
-            let _ = tokio::time::timeout(GOODBYE, self.network.disconnect()).await;
+            let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, self.network.disconnect()).await;
         }
         self.data.captures.abandon();
         self.network.shutdown();
-        let _ = tokio::time::timeout(NETWORK_STOP, self.network.join()).await;
+        let _ = tokio::time::timeout(NETWORK_STOP_TIMEOUT, self.network.join()).await;
         if clean {
-            self.node.record_at_end();
-            let _ = self.carry_out();
+            self.node.write_final_record();
+            let _ = self.run_outputs();
             self.data.write();
         }
         self.data.persister.stop(if clean { PersisterEnd::Clean } else { PersisterEnd::Abandoned });
         // Another node can open the data directory once the threads have ended. If the disk hangs, this node waits only
         // until the deadline: the persist thread ends after its fsync, and no call depends on it.
-        let deadline = Instant::now() + if clean { Duration::from_secs(2) } else { NETWORK_STOP };
-        while !self.data.is_free() && Instant::now() < deadline {
+        let deadline = Instant::now() + if clean { Duration::from_secs(2) } else { NETWORK_STOP_TIMEOUT };
+        while !self.data.have_writers_ended() && Instant::now() < deadline {
             let _ = tokio::time::timeout(Duration::from_millis(5), self.wake.notified()).await;
         }
         let removed = async { while self.data.removals.join_next().await.is_some() {} };
@@ -515,8 +518,8 @@ impl Driver {
     }
 }
 
-fn moment(begun: Instant) -> Moment {
-    Moment { up: begun.elapsed(), clock: clock::now() }
+fn moment(begun: Instant) -> ClockReading {
+    ClockReading { uptime: begun.elapsed(), clock: clock::now() }
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ pub struct NodeOptions {
     pub advertise: Option<String>,
     /// Times and limits.
     pub tuning: Tuning,
-    /// Whether the state machine has snapshots. Without them, the log is never compacted.
+    /// Whether the state machine supports snapshots. Without them, the log is never compacted.
     pub takes_snapshots: bool,
     /// Whether the application also gets the commands of replicated objects, and the messages between them
     /// (`CommandKind::Note`). `aioraft.Node` always sets it.
@@ -42,15 +42,15 @@ pub struct NodeOptions {
     /// log has.
     pub metadata: Option<Metadata>,
     /// Set for a node that joins by name; `None` if an operator adds and promotes it.
-    pub joins: Option<Joins>,
+    pub joins: Option<JoinOptions>,
     /// Simulated faults, for tests.
     pub faults: Option<InjectedFaults>,
 }
 
 /// How a node joins by name: it asks the cluster for an id, and becomes a voter without an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Joins {
-    /// The node's name. When it gets its vote, a former member of this name is removed.
+pub struct JoinOptions {
+    /// The node's name. When the node becomes a voter, a former member of this name is removed.
     pub name: String,
     /// The identity to give the data directory; `None` if the directory already belongs to this member.
     pub identity: Option<Identity>,
@@ -68,11 +68,11 @@ pub enum Listen {
 
 impl NodeOptions {
     /// Returns the options on which the node's decisions depend.
-    pub fn for_node(&self) -> NodeSettings {
+    pub fn node_settings(&self) -> NodeSettings {
         NodeSettings {
             id: self.id,
             cluster: self.cluster.clone(),
-            listed: self.members.clone(),
+            listed_members: self.members.clone(),
             name: self.joins.as_ref().map(|joins| joins.name.clone()),
             metadata: self.metadata.clone(),
             tuning: self.tuning.clone(),

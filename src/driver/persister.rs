@@ -10,25 +10,25 @@ use tokio::sync::Notify;
 
 use crate::measures::Histogram;
 use crate::mutants::{self, Mutant};
-use crate::node::{Durable, Task};
-use crate::storage::{GroupWrite, LogFigures, LogWriter, StorageError, WriteBatch};
+use crate::node::{DurableWrites, WriteTask};
+use crate::storage::{GroupWrite, LogStats, LogWriter, StorageError, WriteBatch};
 
 /// What has become durable since the last report.
 #[derive(Default)]
-pub struct Persisted {
+pub struct PersistReport {
     /// The Readies and the node records.
-    pub durable: Durable,
+    pub durable: DurableWrites,
     /// The error with which the log failed. After it, nothing is reported as durable any more.
     pub failure: Option<StorageError>,
-    /// Figures of the log after the last write.
-    pub figures: LogFigures,
+    /// The log's statistics after the last write.
+    pub figures: LogStats,
     /// The durations of all fsyncs since the start.
     pub fsyncs: Histogram,
 }
 
 #[derive(Default)]
 struct TaskQueue {
-    tasks: Vec<Task>,
+    tasks: Vec<WriteTask>,
     stop: Option<PersisterEnd>,
 }
 
@@ -43,8 +43,8 @@ pub enum PersisterEnd {
 
 struct PersisterState {
     queue: Mutex<TaskQueue>,
-    work: Condvar,
-    report: Mutex<Persisted>,
+    has_work: Condvar,
+    report: Mutex<PersistReport>,
     /// When the current write or maintenance of the log began; `None` while the thread is idle.
     busy_since: Mutex<Option<Instant>>,
     driver: Arc<Notify>,
@@ -66,33 +66,33 @@ impl Persister {
     ) -> std::io::Result<Self> {
         let shared = Arc::new(PersisterState {
             queue: Mutex::default(),
-            work: Condvar::new(),
-            report: Mutex::new(Persisted { figures: writer.figures(), ..Default::default() }),
+            has_work: Condvar::new(),
+            report: Mutex::new(PersistReport { figures: writer.stats(), ..Default::default() }),
             busy_since: Mutex::new(None),
             driver,
         });
-        let theirs = Arc::clone(&shared);
+        let thread_state = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name(name).spawn(move || {
             let _logging = tracing::dispatcher::set_default(&dispatch);
-            run(writer, &theirs);
+            run(writer, &thread_state);
         })?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
     /// Queues these tasks in order, and empties `tasks`.
-    pub fn write(&self, tasks: &mut Vec<Task>) {
+    pub fn write(&self, tasks: &mut Vec<WriteTask>) {
         if tasks.is_empty() {
             return;
         }
         self.shared.queue.lock().tasks.append(tasks);
-        self.shared.work.notify_one();
+        self.shared.has_work.notify_one();
     }
 
     /// Returns what has become durable since the last call.
-    pub fn take_report(&self) -> Persisted {
+    pub fn take_report(&self) -> PersistReport {
         let mut report = self.shared.report.lock();
-        let Persisted { figures, fsyncs, .. } = *report;
-        std::mem::replace(&mut *report, Persisted { figures, fsyncs, ..Default::default() })
+        let PersistReport { figures, fsyncs, .. } = *report;
+        std::mem::replace(&mut *report, PersistReport { figures, fsyncs, ..Default::default() })
     }
 
     /// How long the current write or maintenance of the log has lasted.
@@ -103,7 +103,7 @@ impl Persister {
     /// Asks the thread to end. Only the first request counts.
     pub fn stop(&mut self, end: PersisterEnd) {
         self.shared.queue.lock().stop.get_or_insert(end);
-        self.shared.work.notify_one();
+        self.shared.has_work.notify_one();
     }
 
     /// Whether the thread has ended, which frees the data directory.
@@ -119,9 +119,9 @@ impl Drop for Persister {
 }
 
 fn run(mut writer: Box<dyn LogWriter>, shared: &PersisterState) {
-    let mut pause = Some(Duration::ZERO);
+    let mut maintenance_in = Some(Duration::ZERO);
     loop {
-        let (tasks, stop) = next_tasks(shared, pause);
+        let (tasks, stop) = next_tasks(shared, maintenance_in);
         if stop == Some(PersisterEnd::Abandoned) {
             writer.abandon();
             shared.driver.notify_one();
@@ -133,7 +133,7 @@ fn run(mut writer: Box<dyn LogWriter>, shared: &PersisterState) {
         report_shortage(writer.as_ref(), shared);
         *shared.busy_since.lock() = None;
         match outcome {
-            Ok(next) => pause = next,
+            Ok(next) => maintenance_in = next,
             // A failed write or fsync leaves the disk in an unknown state. So nothing is reported as durable any more,
             // even if a later write would succeed.
             Err(error) => {
@@ -152,8 +152,8 @@ fn run(mut writer: Box<dyn LogWriter>, shared: &PersisterState) {
 
 /// Reports at once that the disk is almost full, also if nothing is being written.
 fn report_shortage(writer: &dyn LogWriter, shared: &PersisterState) {
-    let (figures, mut report) = (writer.figures(), shared.report.lock());
-    if figures.shortages > report.figures.shortages {
+    let (figures, mut report) = (writer.stats(), shared.report.lock());
+    if figures.compaction_requests > report.figures.compaction_requests {
         report.figures = figures;
         drop(report);
         shared.driver.notify_one();
@@ -161,14 +161,14 @@ fn report_shortage(writer: &dyn LogWriter, shared: &PersisterState) {
 }
 
 /// Waits for tasks, a stop, or the log's next maintenance.
-fn next_tasks(shared: &PersisterState, pause: Option<Duration>) -> (Vec<Task>, Option<PersisterEnd>) {
+fn next_tasks(shared: &PersisterState, maintenance_in: Option<Duration>) -> (Vec<WriteTask>, Option<PersisterEnd>) {
     let mut queue = shared.queue.lock();
     if queue.tasks.is_empty() && queue.stop.is_none() {
-        match pause {
-            Some(pause) => {
-                shared.work.wait_for(&mut queue, pause);
+        match maintenance_in {
+            Some(maintenance_in) => {
+                shared.has_work.wait_for(&mut queue, maintenance_in);
             }
-            None => shared.work.wait(&mut queue),
+            None => shared.has_work.wait(&mut queue),
         }
     }
     (std::mem::take(&mut queue.tasks), queue.stop)
@@ -176,32 +176,32 @@ fn next_tasks(shared: &PersisterState, pause: Option<Duration>) -> (Vec<Task>, O
 
 /// Tasks that are written and reported together.
 #[derive(Default)]
-pub struct Gathered {
+pub struct TaskBatch {
     /// The batch to write.
     pub batch: WriteBatch,
     /// What is durable once it is written.
-    pub durable: Durable,
+    pub durable: DurableWrites,
 }
 
 /// Combines these tasks into one batch, in order.
-pub fn gather(mut tasks: Vec<Task>) -> Gathered {
+pub fn batch_tasks(mut tasks: Vec<WriteTask>) -> TaskBatch {
     if mutants::on(Mutant::PersistOutOfOrder) {
         tasks.reverse();
     }
-    let mut gathered = Gathered::default();
+    let mut gathered = TaskBatch::default();
     for task in tasks {
         gathered.durable.add(&task);
         let batch = &mut gathered.batch;
         match task {
-            Task::Ready(group, persist) => {
+            WriteTask::Ready(group, persist) => {
                 batch.sync |= persist.sync;
                 batch.groups.push(persist.into_write(group));
             }
-            Task::NodeRecord { record, .. } => {
+            WriteTask::NodeRecord { record, .. } => {
                 batch.sync = true;
                 batch.node_records.push(record);
             }
-            Task::RemoveGroup(group) => {
+            WriteTask::RemoveGroup(group) => {
                 batch.sync = true;
                 batch.groups.push(GroupWrite { group, is_removed: true, ..GroupWrite::default() });
             }
@@ -210,12 +210,12 @@ pub fn gather(mut tasks: Vec<Task>) -> Gathered {
     gathered
 }
 
-fn write(writer: &mut dyn LogWriter, tasks: Vec<Task>, shared: &PersisterState) -> Result<(), StorageError> {
-    let Gathered { batch, durable } = gather(tasks);
+fn write(writer: &mut dyn LogWriter, tasks: Vec<WriteTask>, shared: &PersisterState) -> Result<(), StorageError> {
+    let TaskBatch { batch, durable } = batch_tasks(tasks);
     writer.write(batch)?;
     let mut report = shared.report.lock();
     report.durable.merge(durable);
-    let figures = writer.figures();
+    let figures = writer.stats();
     if figures.fsyncs > report.figures.fsyncs {
         report.fsyncs.observe(u64::try_from(figures.last_fsync.as_nanos()).unwrap_or(u64::MAX));
     }
@@ -231,18 +231,18 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::engine::{Persist, FIRST_GROUP};
+    use crate::engine::{PersistRequest, FIRST_GROUP};
     use crate::node::DurableReadies;
 
     /// A log that passes each batch to the test, which determines the outcome of the write.
-    struct Scripted {
-        asked: Sender<WriteBatch>,
+    struct ScriptedWriter {
+        batches: Sender<WriteBatch>,
         outcomes: Receiver<Result<(), StorageError>>,
     }
 
-    impl LogWriter for Scripted {
+    impl LogWriter for ScriptedWriter {
         fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
-            self.asked.send(batch).unwrap();
+            self.batches.send(batch).unwrap();
             self.outcomes.recv_timeout(Duration::from_secs(20)).unwrap()
         }
 
@@ -252,41 +252,41 @@ mod tests {
 
         fn abandon(self: Box<Self>) {}
 
-        fn figures(&self) -> LogFigures {
-            LogFigures::default()
+        fn stats(&self) -> LogStats {
+            LogStats::default()
         }
     }
 
     struct Rig {
         persister: Persister,
-        asked: Receiver<WriteBatch>,
+        batches: Receiver<WriteBatch>,
         outcomes: Sender<Result<(), StorageError>>,
     }
 
     impl Rig {
         fn new() -> Self {
-            let ((asked_in, asked), (outcomes, outcomes_out)) = (channel(), channel());
-            let writer = Box::new(Scripted { asked: asked_in, outcomes: outcomes_out });
+            let ((batch_sender, batches), (outcomes, outcome_receiver)) = (channel(), channel());
+            let writer = Box::new(ScriptedWriter { batches: batch_sender, outcomes: outcome_receiver });
             let driver = Arc::new(Notify::new());
             let persister = Persister::start(writer, driver, "test".into(), tracing::Dispatch::none()).unwrap();
-            Self { persister, asked, outcomes }
+            Self { persister, batches, outcomes }
         }
 
-        fn write(&self, tasks: impl IntoIterator<Item = Task>) {
+        fn write(&self, tasks: impl IntoIterator<Item = WriteTask>) {
             self.persister.write(&mut tasks.into_iter().collect());
         }
 
         /// The next batch that the log must write.
-        fn asked(&self) -> WriteBatch {
-            self.asked.recv_timeout(Duration::from_secs(20)).unwrap()
+        fn next_batch(&self) -> WriteBatch {
+            self.batches.recv_timeout(Duration::from_secs(20)).unwrap()
         }
 
         /// Waits for the next report of durable data or of a failure.
-        fn report(&self) -> Persisted {
+        fn report(&self) -> PersistReport {
             let deadline = Instant::now() + Duration::from_secs(20);
             loop {
                 let report = self.persister.take_report();
-                if report.durable != Durable::default() || report.failure.is_some() {
+                if report.durable != DurableWrites::default() || report.failure.is_some() {
                     return report;
                 }
                 assert!(Instant::now() < deadline, "no report");
@@ -294,7 +294,7 @@ mod tests {
             }
         }
 
-        fn stopped(&self) {
+        fn wait_until_stopped(&self) {
             let deadline = Instant::now() + Duration::from_secs(20);
             while !self.persister.is_stopped() {
                 assert!(Instant::now() < deadline, "the thread goes on");
@@ -303,21 +303,21 @@ mod tests {
         }
     }
 
-    fn ready(number: u64, sync: bool) -> Task {
-        Task::Ready(FIRST_GROUP, Persist { number, sync, ..Default::default() })
+    fn ready(number: u64, sync: bool) -> WriteTask {
+        WriteTask::Ready(FIRST_GROUP, PersistRequest { number, sync, ..Default::default() })
     }
 
     /// The highest numbers of a Ready of the first group, and of a node record, that are durable.
-    fn numbers(report: &Persisted) -> (Option<u64>, Option<u64>) {
+    fn numbers(report: &PersistReport) -> (Option<u64>, Option<u64>) {
         (report.durable.groups.get(&FIRST_GROUP).map(|readies| readies.through), report.durable.node_record)
     }
 
-    fn record(number: u64) -> Task {
-        Task::NodeRecord { number, record: (vec![], vec![]) }
+    fn record(number: u64) -> WriteTask {
+        WriteTask::NodeRecord { number, record: (vec![], vec![]) }
     }
 
     #[test]
-    fn p1_whatever_must_be_durable_makes_its_whole_batch_so_and_nothing_is_reported_before() {
+    fn p1_one_task_that_needs_an_fsync_syncs_its_whole_batch_and_nothing_is_reported_earlier() {
         let rig = Rig::new();
         for (tasks, sync, reported) in [
             (vec![ready(1, true)], true, (Some(1), None)),
@@ -326,9 +326,9 @@ mod tests {
             (vec![record(6)], true, (None, Some(6))),
             (vec![record(7), ready(8, false)], true, (Some(8), Some(7))),
         ] {
-            let groups = tasks.iter().filter(|task| matches!(task, Task::Ready(..))).count();
+            let groups = tasks.iter().filter(|task| matches!(task, WriteTask::Ready(..))).count();
             rig.write(tasks);
-            let batch = rig.asked();
+            let batch = rig.next_batch();
             assert_eq!((batch.sync, batch.groups.len()), (sync, groups), "{reported:?}");
             let early = rig.persister.take_report();
             assert_eq!(numbers(&early), (None, None), "{reported:?}");
@@ -339,11 +339,11 @@ mod tests {
     }
 
     #[test]
-    fn groups_share_a_batch_and_each_learns_its_own_readies() {
+    fn groups_share_a_batch_and_their_readies_are_reported_separately() {
         let rig = Rig::new();
-        let of = |group, number| Task::Ready(group, Persist { number, sync: true, ..Default::default() });
+        let of = |group, number| WriteTask::Ready(group, PersistRequest { number, sync: true, ..Default::default() });
         rig.write([of(1, 7), of(2, 3), of(1, 8)]);
-        assert_eq!(rig.asked().groups.iter().map(|write| write.group).collect::<Vec<_>>(), [1, 2, 1]);
+        assert_eq!(rig.next_batch().groups.iter().map(|write| write.group).collect::<Vec<_>>(), [1, 2, 1]);
         rig.outcomes.send(Ok(())).unwrap();
         let durable = |through| DurableReadies { through, snapshot: None };
         assert_eq!(rig.report().durable.groups, [(1, durable(8)), (2, durable(3))].into());
@@ -353,7 +353,7 @@ mod tests {
     fn after_a_failure_nothing_is_reported_any_more() {
         let rig = Rig::new();
         rig.write([ready(1, true)]);
-        rig.asked();
+        rig.next_batch();
         rig.write([ready(2, true), record(1)]);
         rig.outcomes.send(Err(StorageError::Failed { reason: "no space".into() })).unwrap();
         // The next write would succeed. The thread may have ended before, so sending can fail.
@@ -362,20 +362,20 @@ mod tests {
         assert_eq!(numbers(&report), (None, None));
         assert!(report.failure.unwrap().to_string().contains("no space"));
         rig.write([ready(3, false)]);
-        rig.stopped();
+        rig.wait_until_stopped();
         let report = rig.persister.take_report();
         assert_eq!(numbers(&report), (None, None));
-        assert!(rig.asked.try_recv().is_err(), "nothing is written behind a failure");
+        assert!(rig.batches.try_recv().is_err(), "nothing is written behind a failure");
     }
 
     #[test]
-    fn what_is_queued_is_written_before_the_end() {
+    fn queued_tasks_are_written_before_a_clean_stop() {
         let mut rig = Rig::new();
         rig.outcomes.send(Ok(())).unwrap();
         rig.outcomes.send(Ok(())).unwrap();
         rig.write([ready(1, true)]);
         rig.persister.stop(PersisterEnd::Clean);
-        rig.stopped();
+        rig.wait_until_stopped();
         assert_eq!(numbers(&rig.persister.take_report()).0, Some(1));
     }
 
@@ -383,12 +383,12 @@ mod tests {
     fn an_abandoned_log_is_not_written_any_more() {
         let mut rig = Rig::new();
         rig.write([ready(1, true)]);
-        rig.asked();
+        rig.next_batch();
         rig.write([ready(2, true)]);
         rig.persister.stop(PersisterEnd::Abandoned);
         rig.outcomes.send(Ok(())).unwrap();
-        rig.stopped();
-        assert!(rig.asked.try_recv().is_err());
+        rig.wait_until_stopped();
+        assert!(rig.batches.try_recv().is_err());
         assert_eq!(numbers(&rig.persister.take_report()).0, Some(1), "the batch in hand was finished");
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! All entries in the log count as committed, and two new ones are appended. The first enters a joint configuration in
 //! which this node is the only voter that stays, and the second leaves it. They are ordinary entries, so every node
-//! that applies them later gets the same members. They also increase the cluster's incarnation, a number from which
-//! former members that return learn that they no longer belong to it. All other groups are continued in the same way,
-//! in the same atomic write.
+//! that applies them later gets the same members. They also increase the cluster's incarnation. A former member that
+//! returns learns from this number that it no longer belongs to the cluster. All other groups are continued in the same
+//! way, in the same atomic write.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,16 +14,16 @@ use prost::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::clock;
-use super::inspect::go_on;
+use super::inspect::replay_committed;
 use super::restore::LOST_AND_FOUND;
 use super::start::{open_snapshot, StartError};
 use crate::engine::command::{self, Command, CommandKind};
 use crate::engine::formation::{FormationStage, Identities};
 use crate::engine::membership::{encode_changes, Change, Member};
-use crate::engine::{GroupId, NodeId, Opening, Persist, Replicated, FIRST_GROUP};
+use crate::engine::{GroupId, InitialState, NodeId, PersistRequest, ReplicatedState, FIRST_GROUP};
 use crate::mutants::{self, Mutant};
 use crate::node::identity::{self, NodeRecord};
-use crate::storage::{self, GroupState, GroupWrite, LogReader, Opened, StorageError, WriteBatch};
+use crate::storage::{self, GroupState, GroupWrite, LogReader, OpenLog, StorageError, WriteBatch};
 
 /// The most bytes of entries that are read at a time.
 const READ_BYTES: u64 = 1 << 20;
@@ -106,25 +106,25 @@ pub fn recover(dir: &Path, copies: Option<&Path>) -> Result<Recovery, RecoverErr
 }
 
 /// Opens a directory. Returns its log, the batch that recovers it, and a description of the recovery.
-fn prepare(dir: &Path) -> Result<(Opened, WriteBatch, Recovery), RecoverError> {
+fn prepare(dir: &Path) -> Result<(OpenLog, WriteBatch, Recovery), RecoverError> {
     // `open` would create a log if there is none.
     if !dir.join("log").is_dir() {
         return Err(StorageError::NotADataDirectory { path: dir.to_path_buf() }.into());
     }
     let opened = storage::disk::open(dir)?;
-    let (batch, recovery) = draft(dir, &opened, clock::wall_ns())?;
+    let (batch, recovery) = plan_recovery(dir, &opened, clock::wall_ns())?;
     Ok((opened, batch, recovery))
 }
 
 /// A node record, a log, and the replicated state after all entries of the log, committed or not.
-pub(crate) struct Whole {
+pub(crate) struct ReplayedLog {
     pub record: NodeRecord,
     pub state: GroupState,
-    pub replicated: Replicated,
+    pub replicated: ReplicatedState,
 }
 
 /// Applies all entries of an open log. `dir` is for error messages.
-pub(crate) fn go_through(dir: &Path, opened: &Opened) -> Result<Whole, RecoverError> {
+pub(crate) fn replay_log(dir: &Path, opened: &OpenLog) -> Result<ReplayedLog, RecoverError> {
     let unformed = || RecoverError::Unformed(dir.to_path_buf());
     let stored = opened.node_records.get(identity::KEY).ok_or_else(unformed)?;
     let dir_text = || dir.display().to_string();
@@ -132,33 +132,37 @@ pub(crate) fn go_through(dir: &Path, opened: &Opened) -> Result<Whole, RecoverEr
     let FormationStage::Formed(founders) = &record.stage else { return Err(unformed()) };
     let state = opened.groups.get(&FIRST_GROUP).cloned().ok_or_else(|| StartError::NoLog(dir_text()))?;
     let (state, replicated) = apply_all(&record, opened, FIRST_GROUP, founders, state)?;
-    Ok(Whole { record, state, replicated })
+    Ok(ReplayedLog { record, state, replicated })
 }
 
 /// Applies all entries of a group. Returns its log, and the replicated state after them.
 fn apply_all(
     record: &NodeRecord,
-    opened: &Opened,
+    opened: &OpenLog,
     group: GroupId,
     founders: &Identities,
     mut state: GroupState,
-) -> Result<(GroupState, Replicated), RecoverError> {
+) -> Result<(GroupState, ReplicatedState), RecoverError> {
     let snapshot = open_snapshot(&state, opened.snapshots.as_ref())?;
     // A snapshot contains only committed entries, even if the log's commit index is lower (rule D2).
     state.hard_state.commit = state.hard_state.commit.max(snapshot.as_ref().map_or(0, |(name, _)| name.index));
-    let mut whole = state.clone();
-    whole.hard_state.commit = state.last_index;
-    let opening = Opening { group, state: whole, snapshot, durable: None, is_fresh: false };
-    let replicated = go_on(record, founders, opening, opened.reader.clone()).map_err(RecoverError::Log)?;
+    let mut all_committed = state.clone();
+    all_committed.hard_state.commit = state.last_index;
+    let opening = InitialState { group, state: all_committed, snapshot, durable: None, is_new_cluster: false };
+    let replicated = replay_committed(record, founders, opening, opened.reader.clone()).map_err(RecoverError::Log)?;
     Ok((state, replicated))
 }
 
 /// Returns the batch that recovers an open log, and a description of the recovery.
-pub(crate) fn draft(dir: &Path, opened: &Opened, wall_ns: u64) -> Result<(WriteBatch, Recovery), RecoverError> {
-    let Whole { record, mut state, replicated } = go_through(dir, opened)?;
+pub(crate) fn plan_recovery(
+    dir: &Path,
+    opened: &OpenLog,
+    wall_ns: u64,
+) -> Result<(WriteBatch, Recovery), RecoverError> {
+    let ReplayedLog { record, mut state, replicated } = replay_log(dir, opened)?;
     let (id, commit) = (record.id, state.hard_state.commit);
     let members = &replicated.membership.members;
-    if members.get(&id).is_none_or(|member| member.leaves_since > 0) {
+    if members.get(&id).is_none_or(|member| member.leaving_since > 0) {
         return Err(RecoverError::Removed(id));
     }
     let lost = members.keys().copied().filter(|member| *member != id).collect::<Vec<_>>();
@@ -169,22 +173,22 @@ pub(crate) fn draft(dir: &Path, opened: &Opened, wall_ns: u64) -> Result<(WriteB
         state.last_index = commit;
     }
     // No node runs with this boot number, so it needs no nonce to distinguish it from another start.
-    let next = record.clone().next(0, opened.writer.figures().found_batch);
-    let mut groups = vec![entries(&next, FIRST_GROUP, &state, &replicated, wall_ns)?];
+    let next = record.clone().for_next_start(0, opened.writer.stats().found_batch);
+    let mut groups = vec![recovery_write(&next, FIRST_GROUP, &state, &replicated, wall_ns)?];
     let mut groups_without_copy = Vec::new();
     let recoveries = replicated.membership.recoveries();
     for (group, info) in replicated.groups.iter() {
         let founders = info.founders.iter().map(|founder| (*founder, 0)).collect();
         let stored = opened.groups.get(&group).cloned();
-        let first_write = stored.is_none().then(|| Persist::bootstrap().truncated).flatten();
+        let first_write = stored.is_none().then(|| PersistRequest::bootstrap().truncated).flatten();
         let stored = stored.unwrap_or_else(GroupState::bootstrap);
         let (state, replicated) = apply_all(&record, opened, group, &founders, stored)?;
         let members = &replicated.membership.members;
-        if first_write.is_some() || !info.is_on(id) || !members.contains_key(&id) {
+        if first_write.is_some() || !info.has_replica_on(id) || !members.contains_key(&id) {
             groups_without_copy.push((info.kind.clone(), info.name.clone()));
         }
         if !members.keys().eq([&id]) || first_write.is_some() {
-            let mut write = entries(&next, group, &state, &replicated, wall_ns)?;
+            let mut write = recovery_write(&next, group, &state, &replicated, wall_ns)?;
             if first_write.is_some() {
                 repeat_recovery(&mut write, &next, &replicated, recoveries, wall_ns);
             }
@@ -206,28 +210,28 @@ pub(crate) fn draft(dir: &Path, opened: &Opened, wall_ns: u64) -> Result<(WriteB
 }
 
 /// Returns the entries to append to the log of a group. They carry the boot number of `record`.
-fn entries(
+fn recovery_write(
     record: &NodeRecord,
     group: GroupId,
     state: &GroupState,
-    replicated: &Replicated,
+    replicated: &ReplicatedState,
     wall_ns: u64,
 ) -> Result<GroupWrite, RecoverError> {
     let term = state.hard_state.term.max(state.term(state.last_index).unwrap_or(0)) + 1;
     let known = &replicated.membership.members;
     let has_copy = known.get(&record.id).is_some_and(|member| !member.is_former);
-    let joins = (group != FIRST_GROUP && !has_copy).then(|| {
+    let add_self = (group != FIRST_GROUP && !has_copy).then(|| {
         let member = Member { identity: record.identity, ..Member::default() };
         Change::AddLearner { id: record.id, member }
     });
     // Replicas skip commands of nodes that are not members (rule S3). If this node is not a member of the group, the
     // command's origin is therefore a member that the command removes, with a boot number above all real ones.
-    let is_stranger = joins.is_some() && !known.contains_key(&record.id);
-    let stranger = known.keys().next().filter(|_| is_stranger);
-    let (origin, boot) = stranger.map_or((record.id, record.boot), |member| (*member, u64::MAX >> 8));
-    let follows = (group != FIRST_GROUP).then_some(Change::Follow(replicated.membership.placement));
-    let recovery = follows.into_iter().chain(joins).chain([Change::Recover(record.id)]).collect::<Vec<_>>();
-    let command = command_of(&recovery, (origin, boot, 1), replicated, wall_ns);
+    let is_non_member = add_self.is_some() && !known.contains_key(&record.id);
+    let substitute_origin = known.keys().next().filter(|_| is_non_member);
+    let (origin, boot) = substitute_origin.map_or((record.id, record.boot), |member| (*member, u64::MAX >> 8));
+    let follow_placement = (group != FIRST_GROUP).then_some(Change::PlacementVersion(replicated.membership.placement));
+    let recovery = follow_placement.into_iter().chain(add_self).chain([Change::Recover(record.id)]).collect::<Vec<_>>();
+    let command = membership_command(&recovery, (origin, boot, 1), replicated, wall_ns);
     let leave = ConfChangeV2::default();
     let mut changes = Vec::new();
     let mut members = replicated.membership.clone();
@@ -238,7 +242,7 @@ fn entries(
         changes.push(leave.clone());
         conf.learners.append(&mut conf.learners_next);
         conf.voters_outgoing.clear();
-        members.settle(&conf, state.last_index + 1);
+        members.apply_conf_state(&conf, state.last_index + 1);
     }
     // This fails if the unfinished change was removing this node.
     let plan = members.plan(&conf, &recovery).map_err(|_| RecoverError::Removed(record.id))?;
@@ -256,7 +260,12 @@ fn entries(
 }
 
 /// The command for these changes. `from` is its origin: node id, boot number and sequence number.
-fn command_of(changes: &[Change], from: (NodeId, u64, u64), replicated: &Replicated, wall_ns: u64) -> Command {
+fn membership_command(
+    changes: &[Change],
+    from: (NodeId, u64, u64),
+    replicated: &ReplicatedState,
+    wall_ns: u64,
+) -> Command {
     let mut command = Command::of(CommandKind::Membership, &encode_changes(changes, false));
     command.set_origin(from.0, from.1, from.2);
     command.set_floor(1);
@@ -266,12 +275,18 @@ fn command_of(changes: &[Change], from: (NodeId, u64, u64), replicated: &Replica
 
 /// Appends `times` more recoveries to a group that begins with an empty log. A fencing token contains the number of
 /// recoveries, and the group's lost replicas had seen at most as many as the first group. So the new tokens are higher
-/// than all of theirs (rule M4).
-fn repeat_recovery(write: &mut GroupWrite, record: &NodeRecord, replicated: &Replicated, times: u64, wall_ns: u64) {
+/// than all tokens that those replicas have issued (rule M4).
+fn repeat_recovery(
+    write: &mut GroupWrite,
+    record: &NodeRecord,
+    replicated: &ReplicatedState,
+    times: u64,
+    wall_ns: u64,
+) {
     let Some(last) = write.entries.last().cloned() else { return };
-    let recovery = [Change::Follow(replicated.membership.placement), Change::Recover(record.id)];
+    let recovery = [Change::PlacementVersion(replicated.membership.placement), Change::Recover(record.id)];
     for (number, index) in (1..=times).zip(last.index + 1..) {
-        let command = command_of(&recovery, (record.id, record.boot, number + 1), replicated, wall_ns);
+        let command = membership_command(&recovery, (record.id, record.boot, number + 1), replicated, wall_ns);
         write.entries.push(Entry { term: last.term, index, data: command.into_bytes(), ..Default::default() });
     }
     if let (Some(hard_state), Some(last)) = (&mut write.hard_state, write.entries.last()) {
@@ -287,8 +302,8 @@ fn last_wall_ns(reader: &dyn LogReader, state: &GroupState) -> Result<u64, Stora
         while at < end {
             let entries = reader.entries(FIRST_GROUP, at, end, READ_BYTES)?;
             at += entries.len().max(1) as u64;
-            let walls = entries.iter().filter_map(|entry| command::decode(&entry.data).ok());
-            newest = walls.map(|header| header.wall_ns).next_back().or(newest);
+            let headers = entries.iter().filter_map(|entry| command::decode(&entry.data).ok());
+            newest = headers.map(|header| header.wall_ns).next_back().or(newest);
         }
         if let Some(newest) = newest {
             return Ok(newest);
@@ -300,20 +315,21 @@ fn last_wall_ns(reader: &dyn LogReader, state: &GroupState) -> Result<u64, Stora
 
 /// Copies the directory to a new one in the folder `copies`, or beside `dir`. The copy is durable when this returns.
 fn keep_copy(dir: &Path, copies: Option<&Path>) -> Result<PathBuf, RecoverError> {
-    let own = dir.canonicalize().unwrap_or_else(|_| dir.to_path_buf());
+    let canonical_dir = dir.canonicalize().unwrap_or_else(|_| dir.to_path_buf());
     let mut name = match copies {
-        None => own.clone().into_os_string(),
-        Some(folder) => folder.join(own.file_name().unwrap_or("data".as_ref())).into_os_string(),
+        None => canonical_dir.clone().into_os_string(),
+        Some(folder) => folder.join(canonical_dir.file_name().unwrap_or("data".as_ref())).into_os_string(),
     };
     name.push(format!(".before-recovery-{}", clock::wall_ns() / 1_000_000_000));
     let to = PathBuf::from(name);
-    let is_inside = copies.and_then(|folder| folder.canonicalize().ok()).is_some_and(|folder| folder.starts_with(&own));
+    let is_inside =
+        copies.and_then(|folder| folder.canonicalize().ok()).is_some_and(|folder| folder.starts_with(&canonical_dir));
     if is_inside {
         return Err(RecoverError::Copy { to, source: io::Error::other("this is inside the data directory") });
     }
     let failed = |source| RecoverError::Copy { to: to.clone(), source };
-    storage::disk::private().create(&to).map_err(failed)?; // never overwrites another recovery's copy
-    let copied = copy(dir, &to).and_then(|()| File::open(to.parent().unwrap_or(Path::new(".")))?.sync_all());
+    storage::disk::private_dir_builder().create(&to).map_err(failed)?; // never overwrites another recovery's copy
+    let copied = copy_tree(dir, &to).and_then(|()| File::open(to.parent().unwrap_or(Path::new(".")))?.sync_all());
     copied.map_err(|source| {
         // An incomplete copy must not stay.
         let _ = fs::remove_dir_all(&to);
@@ -322,9 +338,10 @@ fn keep_copy(dir: &Path, copies: Option<&Path>) -> Result<PathBuf, RecoverError>
     Ok(to)
 }
 
-/// Copies directories and files, also those behind links: the log may be on another disk. Sockets hold no data.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    let own = from.canonicalize()?;
+/// Copies directories and files, also those behind links: the log may be on another disk. Skips sockets, which hold no
+/// data.
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    let canonical_dir = from.canonicalize()?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         if entry.file_name() == LOST_AND_FOUND {
@@ -338,9 +355,9 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         if kind.is_file() {
             fs::copy(source, &target)?;
             File::open(&target)?.sync_all()?;
-        } else if kind.is_dir() && !own.starts_with(source.canonicalize()?) {
+        } else if kind.is_dir() && !canonical_dir.starts_with(source.canonicalize()?) {
             fs::create_dir(&target)?;
-            copy(&source, &target)?;
+            copy_tree(&source, &target)?;
         }
     }
     File::open(to)?.sync_all()
@@ -357,15 +374,15 @@ mod tests {
     use crate::engine::snapshot::Meta;
     use crate::engine::BOOTSTRAP;
     use crate::storage::memory;
-    use crate::storage::snapshot::{self, Form, Head};
+    use crate::storage::snapshot::{self, Head, SnapshotForm};
 
     #[test]
-    fn what_is_in_a_snapshot_counts_as_committed_whatever_the_log_knows() {
+    fn entries_in_a_snapshot_count_as_committed_even_if_the_commit_index_is_lower() {
         let founders = [(1, 10), (2, 20), (3, 30)];
-        let membership = Membership::founded(&[1, 2, 3], &founders.into());
+        let membership = Membership::from_founders(&[1, 2, 3], &founders.into());
         let conf_state = ConfState { voters: vec![1, 2, 3], ..Default::default() };
         let meta = Meta { conf_state, membership, ..Default::default() };
-        let head = Head { group: FIRST_GROUP, index: 8, term: 1, form: Form::Bytes, meta: meta.encode() };
+        let head = Head { group: FIRST_GROUP, index: 8, term: 1, form: SnapshotForm::Bytes, meta: meta.encode() };
         let mut opened = memory::open();
         let written = |head: &Head| {
             let mut writer = opened.snapshots.create(head).unwrap();
@@ -375,7 +392,7 @@ mod tests {
         let (former, name) = (written(&Head { index: 7, ..head.clone() }), written(&head));
         let mut state = GroupState { truncated: (8, 1), last_index: 8, ..Default::default() };
         (state.hard_state.term, state.hard_state.commit) = (1, BOOTSTRAP.0);
-        state.records.insert(snapshot::RECORD.to_vec(), name.encode_to_vec());
+        state.records.insert(snapshot::SNAPSHOT_RECORD_KEY.to_vec(), name.encode_to_vec());
         opened.groups.insert(FIRST_GROUP, state);
         let record = NodeRecord {
             id: 1,
@@ -383,21 +400,21 @@ mod tests {
             identity: 10,
             boot: 1,
             nonce: 1,
-            earlier: Vec::new(),
+            earlier_nonces: Vec::new(),
             found_batches: Vec::new(),
             stage: FormationStage::Formed(founders.into()),
             peers: BTreeMap::new(),
-            reached: BTreeMap::new(),
+            reached_addresses: BTreeMap::new(),
         };
         opened.node_records.extend([record.as_stored()]);
-        let (_, recovery) = draft(Path::new("here"), &opened, 0).unwrap();
+        let (_, recovery) = plan_recovery(Path::new("here"), &opened, 0).unwrap();
         assert_eq!((recovery.commit, recovery.last_index), (8, 8));
-        // After a power failure, the log may name this snapshot again.
+        // After a power failure, the log may refer to this snapshot again.
         assert!(opened.snapshots.open(&former).is_ok(), "it is looked at only");
     }
 
     #[test]
-    fn a_node_that_leaves_with_a_change_that_is_half_done_is_refused_and_not_passed_over() {
+    fn a_node_that_an_unfinished_joint_change_removes_cannot_be_recovered() {
         let (cluster, identity, stage) = ("shop".to_owned(), 30, FormationStage::Formed([(3, 30)].into()));
         let record = |id| NodeRecord {
             id,
@@ -405,17 +422,17 @@ mod tests {
             identity,
             boot: 1,
             nonce: 1,
-            earlier: Vec::new(),
+            earlier_nonces: Vec::new(),
             found_batches: Vec::new(),
             stage: stage.clone(),
             peers: BTreeMap::new(),
-            reached: BTreeMap::new(),
+            reached_addresses: BTreeMap::new(),
         };
         let conf_state = ConfState { voters: vec![1, 2], voters_outgoing: vec![1, 2, 3], ..Default::default() };
-        let membership = Membership::founded(&[1, 2, 3], &BTreeMap::new());
-        let replicated = Replicated { index: 5, conf_state, membership, ..Default::default() };
+        let membership = Membership::from_founders(&[1, 2, 3], &BTreeMap::new());
+        let replicated = ReplicatedState { index: 5, conf_state, membership, ..Default::default() };
         let state = GroupState { truncated: (1, 1), last_index: 5, ..Default::default() };
-        let write = |id| entries(&record(id), FIRST_GROUP, &state, &replicated, 0);
+        let write = |id| recovery_write(&record(id), FIRST_GROUP, &state, &replicated, 0);
         assert!(matches!(write(3), Err(RecoverError::Removed(3))));
         assert_eq!(write(1).unwrap().entries.len(), 3, "it is left first");
     }

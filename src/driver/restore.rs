@@ -1,17 +1,18 @@
 //! `aioraft restore`: starts a new cluster with the state in a backup (rules M1, M4).
 //!
 //! For each group, the directory gets one snapshot, with the application's state from the backup and a new state of the
-//! engine, and an empty log after it ([`anew`]). The new cluster has one founder, with a new identity. So it refuses
-//! nodes of the former cluster, which have other founders, and does not know the sessions of that cluster's clients.
+//! engine, and an empty log after it ([`initial_state`]). The new cluster has one founder, with a new identity. So it
+//! refuses nodes of the former cluster, which have other founders, and does not know the sessions of that cluster's
+//! clients.
 
-mod anew;
 mod groups;
+mod initial_state;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use self::anew::Renewal;
+use self::initial_state::RestoreParams;
 use super::clock;
 use crate::engine::formation::FormationStage;
 use crate::engine::snapshot::MetaError;
@@ -31,7 +32,7 @@ pub enum RestoreError {
         "{} holds {found} already, and a backup is restored into an empty or a new directory: name another one, or move \
          away what is there", dir.display()
     )]
-    Taken {
+    NotEmpty {
         /// The directory.
         dir: PathBuf,
         /// The name of one entry in it.
@@ -62,7 +63,7 @@ pub enum RestoreError {
     Clock(u64),
     /// The backup's index or term is higher than any cluster can reach.
     #[error("{}: no cluster can reach its entry {index} in term {term}: it is not a backup", file.display())]
-    Place {
+    InvalidPosition {
         /// The backup.
         file: PathBuf,
         /// The backup's index.
@@ -70,7 +71,7 @@ pub enum RestoreError {
         /// The backup's term.
         term: u64,
     },
-    /// The backup has groups that the first group does not know.
+    /// The backup has groups that are not in the first group's table of groups.
     #[error("{}: it has groups that its cluster did not have: take another backup", file.display())]
     Groups {
         /// The backup.
@@ -80,8 +81,8 @@ pub enum RestoreError {
 
 impl RestoreError {
     /// Whether the error concerns the directory, so that another one may help.
-    pub fn is_of_directory(&self) -> bool {
-        matches!(self, Self::Taken { .. } | Self::Storage(_))
+    pub fn is_directory_error(&self) -> bool {
+        matches!(self, Self::NotEmpty { .. } | Self::Storage(_))
     }
 }
 
@@ -116,14 +117,14 @@ pub struct Restored {
 /// The backup cannot be restored. Files that were written are removed, if possible.
 pub fn restore(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, RestoreError> {
     let backup = backup::open(file)?;
-    let was_there = check_empty(dir)?;
-    let drawn = StartNonces::new().map_err(RestoreError::Random)?;
-    write(file, &backup, dir, founder, &drawn, clock::wall_ns()).inspect_err(|error| {
+    let dir_existed = check_empty(dir)?;
+    let nonces = StartNonces::new().map_err(RestoreError::Random)?;
+    write(file, &backup, dir, founder, &nonces, clock::wall_ns()).inspect_err(|error| {
         // Another process may have begun to use the directory after the check above. Its files must stay.
-        let is_anothers =
-            matches!(error, RestoreError::Taken { .. } | RestoreError::Storage(StorageError::Locked { .. }));
-        if !is_anothers {
-            clear(dir, was_there);
+        let is_used_by_another_process =
+            matches!(error, RestoreError::NotEmpty { .. } | RestoreError::Storage(StorageError::Locked { .. }));
+        if !is_used_by_another_process {
+            clear(dir, dir_existed);
         }
     })
 }
@@ -131,13 +132,15 @@ pub fn restore(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, R
 /// Returns whether the directory exists. Fails if it is not empty.
 fn check_empty(dir: &Path) -> Result<bool, RestoreError> {
     let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound && !leaves_missing_folder(dir) => return Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !has_dotdot_after_missing_folder(dir) => {
+            return Ok(false)
+        }
         entries => entries.map_err(|error| StorageError::io(dir, "list", error))?,
     };
     for entry in entries {
         let found = entry.map_err(|error| StorageError::io(dir, "list", error))?.file_name();
         if found != LOST_AND_FOUND {
-            return Err(RestoreError::Taken { dir: dir.to_path_buf(), found: found.to_string_lossy().into_owned() });
+            return Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), found: found.to_string_lossy().into_owned() });
         }
     }
     Ok(true)
@@ -145,14 +148,14 @@ fn check_empty(dir: &Path) -> Result<bool, RestoreError> {
 
 /// Whether a path has `..` after a folder that does not exist. Once that folder is created, the path may lead to a
 /// directory in use.
-fn leaves_missing_folder(dir: &Path) -> bool {
+fn has_dotdot_after_missing_folder(dir: &Path) -> bool {
     dir.ancestors().any(|part| part.ends_with("..") && !part.exists())
 }
 
 /// Removes what was written before a failure. If files cannot be removed, the next attempt names them and refuses the
 /// directory.
-fn clear(dir: &Path, was_there: bool) {
-    if !was_there {
+fn clear(dir: &Path, dir_existed: bool) {
+    if !dir_existed {
         let _ = fs::remove_dir_all(dir);
         return;
     }
@@ -169,26 +172,26 @@ fn write(
     backup: &Backup,
     dir: &Path,
     founder: &Founder,
-    drawn: &StartNonces,
+    nonces: &StartNonces,
     wall_ns: u64,
 ) -> Result<Restored, RestoreError> {
-    let renewal = Renewal { file, id: founder.id, identity: drawn.identity, wall_ns };
-    let mut first = renewal.begin(backup.first.as_ref(), FIRST_GROUP)?;
+    let params = RestoreParams { file, id: founder.id, identity: nonces.identity, wall_ns };
+    let mut first = params.plan_group(backup.first.as_ref(), FIRST_GROUP)?;
     let former = first.former.members.into_keys().collect();
     let (table, groups_without_copy) = groups::table(file, backup, &first.groups, founder.id)?;
     first.new.meta.groups = table;
     let begin = first.new.begin;
     let mut opened = storage::disk::open(dir)?;
     if !opened.groups.is_empty() || !opened.node_records.is_empty() {
-        return Err(RestoreError::Taken { dir: dir.to_path_buf(), found: "the data of a node".into() });
+        return Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), found: "the data of a node".into() });
     }
-    let mut groups = groups::write(&renewal, backup, opened.snapshots.as_ref())?;
+    let mut groups = groups::write(&params, backup, opened.snapshots.as_ref())?;
     let groups_restored = groups.len();
     groups.push(first.new.write(&backup.first, opened.snapshots.as_ref())?);
-    let record = NodeRecord::boot(None, founder.id, &founder.cluster, drawn, 0);
+    let record = NodeRecord::for_this_start(None, founder.id, &founder.cluster, nonces, 0);
     // Only a stored record can be invalid, and this one is new.
     let record = record.map_err(|source: RecordError| StorageError::damaged(dir, source.to_string()))?;
-    let record = NodeRecord { stage: FormationStage::Formed([(founder.id, drawn.identity)].into()), ..record };
+    let record = NodeRecord { stage: FormationStage::Formed([(founder.id, nonces.identity)].into()), ..record };
     // Until this write, a node would treat the directory as empty.
     opened.writer.write(WriteBatch { groups, node_records: vec![record.as_stored()], sync: true })?;
     let index = backup.first.head().index;

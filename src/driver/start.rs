@@ -9,14 +9,14 @@ use std::sync::Arc;
 use super::options::{Listen, NodeOptions};
 use crate::engine::formation::FormationStage;
 use crate::engine::snapshot::{Meta, MetaError};
-use crate::engine::{Engine, EngineSettings, Fault, NodeId, Opening, Persist, SnapshotPolicy, FIRST_GROUP};
-use crate::holders::WORKERS;
+use crate::engine::{Engine, EngineSettings, Fault, InitialState, NodeId, PersistRequest, SnapshotPolicy, FIRST_GROUP};
+use crate::holders::MULTIPLE_WORKERS_ADVICE;
 use crate::inherited;
 use crate::node::gate::Members;
 use crate::node::groups::{GroupReplicas, GroupStore, StoredGroup};
 use crate::node::identity::{self, NodeRecord, RecordError, StartNonces};
 use crate::storage::snapshot::{self, SnapshotName, SnapshotStore};
-use crate::storage::{self, GroupState, LogWriter, Opened, StorageError, WriteBatch};
+use crate::storage::{self, GroupState, LogWriter, OpenLog, StorageError, WriteBatch};
 use crate::transport::client::socket::{ClientSocket, SocketError};
 use crate::transport::common::sockets::fail_without_signal;
 use crate::transport::tls::{Tls, TlsError};
@@ -113,7 +113,7 @@ pub struct Started {
     /// The bound socket.
     pub listener: TcpListener,
     /// Makes the socket and all its copies stop listening when this is dropped.
-    pub listening: Option<Listening>,
+    pub listening: Option<ListenGuard>,
     /// The socket for clients on this machine.
     pub client_socket: Option<ClientSocket>,
     /// The certificates for all connections.
@@ -126,16 +126,16 @@ pub fn start(options: &mut NodeOptions) -> Result<Started, StartError> {
     let tls = options.tuning.tls.clone().map(Tls::new).transpose()?;
     let opened = match &options.data_dir {
         Some(dir) => {
-            options.tuning.fit(storage::disk::log_bytes_max(dir));
+            options.tuning.fit_to_disk(storage::disk::log_bytes_max(dir));
             storage::disk::open_sized(dir, options.tuning.log_bytes)?
         }
         None => storage::memory::open(),
     };
-    let mut drawn = StartNonces::new().map_err(StartError::Random)?;
+    let mut nonces = StartNonces::new().map_err(StartError::Random)?;
     if let Some(identity) = options.joins.as_ref().and_then(|joins| joins.identity) {
-        drawn.identity = identity;
+        nonces.identity = identity;
     }
-    let resumed = resume(options, opened, &drawn)?;
+    let resumed = resume(options, opened, &nonces)?;
     let (listener, listening) = listen(options)?;
     let client_socket = options.client_socket.as_deref().map(ClientSocket::bind).transpose()?;
     Ok(Started { resumed, listener, listening, client_socket, tls })
@@ -155,19 +155,20 @@ pub struct Resumed {
     pub members: Rc<RefCell<Members>>,
 }
 
-/// Continues from an open log. The next boot number is durable when this returns (rule S2).
-pub fn resume(options: &NodeOptions, opened: Opened, drawn: &StartNonces) -> Result<Resumed, StartError> {
-    let Opened { mut writer, reader, mut groups, node_records, snapshots } = opened;
+/// Builds the node's state from an open log. The next boot number is durable when this returns (rule S2).
+pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> Result<Resumed, StartError> {
+    let OpenLog { mut writer, reader, mut groups, node_records, snapshots } = opened;
     let stored = node_records.get(identity::KEY).map(Vec::as_slice);
     // A joining node must use the identity that the cluster knows. So it replaces the record of an earlier start, if
     // that start has neither joined a cluster nor agreed to form one.
-    let begins_anew = options.joins.as_ref().is_some_and(|joins| joins.identity.is_some());
-    let former = stored.filter(|record| begins_anew && identity::is_unformed(record));
+    let has_new_identity = options.joins.as_ref().is_some_and(|joins| joins.identity.is_some());
+    let former = stored.filter(|record| has_new_identity && identity::is_unformed(record));
     let stored = stored.filter(|_| former.is_none());
     let dir = || options.data_dir.as_ref().map(|dir| dir.display().to_string()).unwrap_or_default();
     let damaged = |source| StartError::Record { dir: dir(), source };
     let mut record =
-        NodeRecord::boot(stored, options.id, &options.cluster, drawn, writer.figures().found_batch).map_err(damaged)?;
+        NodeRecord::for_this_start(stored, options.id, &options.cluster, nonces, writer.stats().found_batch)
+            .map_err(damaged)?;
     if let Some(former) = former {
         // The new record can have the same identity as the old one, so its boot number must be higher (rule S2).
         record.boot += NodeRecord::read(former).map_err(damaged)?.boot;
@@ -178,30 +179,37 @@ pub fn resume(options: &NodeOptions, opened: Opened, drawn: &StartNonces) -> Res
         Some(state) => state,
         None if stored.is_some() => return Err(StartError::NoLog(dir())),
         None => {
-            batch.groups.push(Persist::bootstrap().into_write(FIRST_GROUP));
+            batch.groups.push(PersistRequest::bootstrap().into_write(FIRST_GROUP));
             GroupState::bootstrap()
         }
     };
     let snapshot = open_snapshot(&state, snapshots.as_ref())?;
     writer.write(batch)?;
-    // Removes snapshots that the log does not name (rule D1). The write above must come first, because it also fsyncs
-    // what the last process has written. Until then, a power failure may restore a log that names an earlier snapshot.
-    let mut named = snapshot.iter().map(|(name, _)| *name).collect::<Vec<_>>();
+    // Removes the snapshots to which the log does not refer (rule D1). The write above must come first, because it also
+    // fsyncs what the last process has written. Until then, a power failure may restore a log that refers to an earlier
+    // snapshot.
+    let mut in_use = snapshot.iter().map(|(name, _)| *name).collect::<Vec<_>>();
     let mut stored = BTreeMap::new();
     for (group, state) in groups {
         let snapshot = open_snapshot(&state, snapshots.as_ref())?;
-        named.extend(snapshot.iter().map(|(name, _)| *name));
+        in_use.extend(snapshot.iter().map(|(name, _)| *name));
         stored.insert(group, StoredGroup { state, snapshot });
     }
-    if let Err(error) = snapshots.retain(&named) {
+    if let Err(error) = snapshots.retain(&in_use) {
         tracing::warn!(node = options.id, "a snapshot that is not needed any more cannot be removed: {error}");
     }
     let hard_state = &state.hard_state;
     let held = DurableState { term: hard_state.term, vote: hard_state.vote, last_index: state.last_index };
     // If the cluster is formed during this start, it elects its first leader at once.
     let is_fresh = !matches!(record.stage, FormationStage::Formed(_));
-    let settings = settings(options, &record, drawn);
-    let opening = Opening { group: FIRST_GROUP, state, snapshot, durable: options.durable_applied, is_fresh };
+    let settings = engine_settings(options, &record, nonces);
+    let opening = InitialState {
+        group: FIRST_GROUP,
+        state,
+        snapshot,
+        durable: options.durable_applied,
+        is_new_cluster: is_fresh,
+    };
     let engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
     // The other groups get no logger: raft-rs would repeat a message, such as that a majority is out of reach, for each
     // of thousands of groups.
@@ -212,7 +220,7 @@ pub fn resume(options: &NodeOptions, opened: Opened, drawn: &StartNonces) -> Res
     members.max_entry_bytes = options.tuning.max_entry_bytes;
     members.groups.insert(engine.group());
     if members.formation.is_formed() {
-        members.formation.set_membership(engine.membership().clone(), engine.votes());
+        members.formation.set_membership(engine.membership().clone(), engine.is_voter());
     }
     Ok(Resumed { engine, groups, writer, snapshots, members: Rc::new(RefCell::new(members)) })
 }
@@ -228,7 +236,7 @@ fn check_members(options: &NodeOptions, stage: &FormationStage) -> Result<(), St
     Err(StartError::Members { formed, listed })
 }
 
-/// Returns the snapshot that the log names, with the engine's state in it.
+/// Returns the snapshot to which the log refers, with the engine's state in it.
 pub(super) fn open_snapshot(
     state: &GroupState,
     snapshots: &dyn SnapshotStore,
@@ -240,7 +248,7 @@ pub(super) fn open_snapshot(
     Ok(Some((name, meta)))
 }
 
-fn settings(options: &NodeOptions, record: &NodeRecord, drawn: &StartNonces) -> EngineSettings {
+fn engine_settings(options: &NodeOptions, record: &NodeRecord, nonces: &StartNonces) -> EngineSettings {
     let tuning = &options.tuning;
     EngineSettings {
         id: options.id,
@@ -255,16 +263,16 @@ fn settings(options: &NodeOptions, record: &NodeRecord, drawn: &StartNonces) -> 
         identities: record.stage.identities().cloned().unwrap_or_default(),
         election_ticks: tuning.election_ticks(),
         election_timeout_ns: u64::try_from(tuning.election_timeout.as_nanos()).unwrap_or(u64::MAX),
-        seed: drawn.seed,
+        seed: nonces.seed,
         heartbeat_ticks: crate::node::Tuning::HEARTBEAT_TICKS as usize,
         max_entry_bytes: tuning.max_entry_bytes,
         max_message_bytes: tuning.max_message_bytes,
         max_inflight_messages: tuning.max_inflight_messages,
         max_uncommitted_bytes: tuning.max_uncommitted_bytes,
-        max_fresh_bytes: tuning.max_unapplied_bytes,
+        max_buffered_bytes: tuning.max_unapplied_bytes,
         entry_cache_bytes: tuning.entry_cache_bytes,
         snapshots: SnapshotPolicy {
-            possible: options.takes_snapshots,
+            is_supported: options.takes_snapshots,
             entries: tuning.snapshot_entries,
             bytes: tuning.snapshot_bytes,
             trail: tuning.snapshot_trail,
@@ -273,8 +281,8 @@ fn settings(options: &NodeOptions, record: &NodeRecord, drawn: &StartNonces) -> 
     }
 }
 
-fn listen(options: &mut NodeOptions) -> Result<(TcpListener, Option<Listening>), StartError> {
-    let failed = |address: &str| {
+fn listen(options: &mut NodeOptions) -> Result<(TcpListener, Option<ListenGuard>), StartError> {
+    let listen_error = |address: &str| {
         let address = address.to_owned();
         move |source| StartError::Listen { address, source }
     };
@@ -282,31 +290,31 @@ fn listen(options: &mut NodeOptions) -> Result<(TcpListener, Option<Listening>),
     let (listener, is_own) = match std::mem::replace(&mut options.listen, Listen::Address(String::new())) {
         Listen::Socket(listener) => (listener, false),
         Listen::Own(listener) => (listener, true),
-        Listen::Address(address) => (bind(&address).map_err(failed(&address))?, true),
+        Listen::Address(address) => (bind(&address).map_err(listen_error(&address))?, true),
     };
-    let bound = listener.local_addr().map_err(failed("the socket given as listen="))?;
+    let bound = listener.local_addr().map_err(listen_error("the socket given as listen="))?;
     if !bound.ip().is_loopback() && options.tuning.tls.is_none() && !options.tuning.insecure {
         return Err(StartError::Exposed(bound));
     }
     inherited::mark(&listener);
-    fail_without_signal(&listener).map_err(failed(&bound.to_string()))?;
+    fail_without_signal(&listener).map_err(listen_error(&bound.to_string()))?;
     // The application may pass a socket that is bound, but does not listen yet.
-    let listens = socket2::SockRef::from(&listener).listen(BACKLOG);
-    listens.map_err(|source| match is_own {
-        true => failed(&bound.to_string())(source),
-        false => failed("the socket given as listen=")(source),
+    let listen_result = socket2::SockRef::from(&listener).listen(BACKLOG);
+    listen_result.map_err(|source| match is_own {
+        true => listen_error(&bound.to_string())(source),
+        false => listen_error("the socket given as listen=")(source),
     })?;
     let listening = match is_own {
-        true => Some(Listening(listener.try_clone().map_err(failed(&bound.to_string()))?)),
+        true => Some(ListenGuard(listener.try_clone().map_err(listen_error(&bound.to_string()))?)),
         false => None,
     };
     Ok((listener, listening))
 }
 
 /// Makes the socket stop listening when this is dropped.
-pub struct Listening(TcpListener);
+pub struct ListenGuard(TcpListener);
 
-impl Drop for Listening {
+impl Drop for ListenGuard {
     fn drop(&mut self) {
         // Closing this copy would not be enough: forked child processes have copies too, which would keep the port in
         // use.
@@ -317,7 +325,7 @@ impl Drop for Listening {
 fn listen_advice(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::AddrInUse => {
-            format!("another process listens there: end it, or name a free address; {WORKERS}")
+            format!("another process listens there: end it, or name a free address; {MULTIPLE_WORKERS_ADVICE}")
         }
         std::io::ErrorKind::PermissionDenied => "name a port of 1024 or higher".to_owned(),
         _ => "is it an address of this machine?".to_owned(),

@@ -11,16 +11,16 @@ use std::time::{Duration, Instant};
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::options::Joins;
-use super::port::{now_ns, CallEnd, Completion, Ended, Failure, Fatal, Request, Token};
+use super::options::JoinOptions;
+use super::port::{now_ns, CallEnd, Completion, Exclusion, Failure, Fatal, Request, Token};
 use super::*;
 use crate::engine::command::Command;
 use crate::engine::membership::{Change, Member, Metadata};
-use crate::node::tuning::tests::short as tuning;
+use crate::node::tuning::tests::short_timeouts as tuning;
 use crate::node::Tuning;
 use crate::test_log::TestLog;
 use crate::transport::admin::client::ToolCall;
-use crate::transport::admin::messages::{AdminAsk, Answer, Join, Joined};
+use crate::transport::admin::messages::{AdminOperation, Answer, Join, Joined};
 
 mod addresses;
 mod admin;
@@ -39,7 +39,7 @@ impl Wake for WakeTest {
 }
 
 /// A node with a simple application, and what the application has received.
-struct Host {
+struct TestNode {
     spawned: Spawned,
     woken: Receiver<()>,
     queue: VecDeque<Completion>,
@@ -56,13 +56,13 @@ struct Host {
     stopped: Option<Option<Fatal>>,
 }
 
-impl Host {
+impl TestNode {
     fn start(options: NodeOptions) -> Self {
-        Self::beside(|application| spawn(options, application).unwrap())
+        Self::with_spawner(|application| spawn(options, application).unwrap())
     }
 
-    /// Starts the application with the node or client that `spawn` starts.
-    fn beside(spawn: impl FnOnce(Box<dyn Wake>) -> Spawned) -> Self {
+    /// Creates the application for the node or client that `spawn` starts.
+    fn with_spawner(spawn: impl FnOnce(Box<dyn Wake>) -> Spawned) -> Self {
         let (sender, woken) = channel();
         Self {
             spawned: spawn(Box::new(WakeTest(sender))),
@@ -106,14 +106,14 @@ impl Host {
             match completion {
                 Completion::Apply { entries, through, bytes } => {
                     let mut answers = Vec::new();
-                    for port::Applied { index, command, token, .. } in entries {
+                    for port::AppliedCommand { index, command, token, .. } in entries {
                         let payload = command.payload().to_vec();
                         self.applied.push((index, payload.clone()));
                         match (command.client_header(), token) {
                             (None, Some(token)) => assert_eq!(self.resolved.insert(token, index), None),
                             (None, None) => {}
                             (Some(client), token) => {
-                                port.results.keep(client, index, payload);
+                                port.results.insert(client, index, payload);
                                 answers.extend(token.map(|token| port::ApplicationAnswer {
                                     token,
                                     index,
@@ -126,8 +126,8 @@ impl Host {
                     if !answers.is_empty() {
                         port.inbox.request(Request::ApplicationAnswers(answers));
                     }
-                    port.completions.consumed(bytes);
-                    port.inbox.nudge();
+                    port.completions.mark_applied(bytes);
+                    port.inbox.wake_driver();
                 }
                 Completion::Ended(token, CallEnd::Failed(failure)) => {
                     self.failed.insert(token, failure);
@@ -211,16 +211,16 @@ pub(super) fn options(
     }
 }
 
-fn cluster(nodes: u64, data_dir: Option<&Path>) -> (BTreeMap<u64, Host>, BTreeMap<u64, String>) {
+fn cluster(nodes: u64, data_dir: Option<&Path>) -> (BTreeMap<u64, TestNode>, BTreeMap<u64, String>) {
     let (sockets, members) = sockets(nodes);
     let hosts = sockets
         .into_iter()
         .zip(1..)
-        .map(|(socket, id)| (id, Host::start(options(id, &members, Listen::Socket(socket), data_dir))));
+        .map(|(socket, id)| (id, TestNode::start(options(id, &members, Listen::Socket(socket), data_dir))));
     (hosts.collect(), members)
 }
 
-fn all_apply(hosts: &mut BTreeMap<u64, Host>, count: usize) {
+fn all_apply(hosts: &mut BTreeMap<u64, TestNode>, count: usize) {
     for host in hosts.values_mut() {
         host.until("applied", |host| host.applied.len() >= count);
         assert_eq!(host.applied.len(), count);
@@ -254,7 +254,7 @@ fn three_nodes_form_a_cluster_and_agree() {
         hosts.get_mut(&id).unwrap().until("applied", |host| host.applied.len() == 301);
     }
     let listen = Listen::Address(members[&2].clone());
-    hosts.insert(2, Host::start(options(2, &members, listen, Some(dir.path()))));
+    hosts.insert(2, TestNode::start(options(2, &members, listen, Some(dir.path()))));
     all_apply(&mut hosts, 301);
     let boot = hosts[&2].spawned.port.status.lock().boot;
     assert_eq!(boot, 2);
@@ -264,7 +264,7 @@ fn three_nodes_form_a_cluster_and_agree() {
 }
 
 #[test]
-fn all_stopped_at_once_come_back_with_everything() {
+fn a_cluster_keeps_all_entries_when_all_nodes_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (mut hosts, members) = cluster(3, Some(dir.path()));
     for n in 0..50 {
@@ -275,7 +275,7 @@ fn all_stopped_at_once_come_back_with_everything() {
         host.close();
     }
     let mut hosts = (1..=3)
-        .map(|id| (id, Host::start(options(id, &members, Listen::Address(members[&id].clone()), Some(dir.path())))))
+        .map(|id| (id, TestNode::start(options(id, &members, Listen::Address(members[&id].clone()), Some(dir.path())))))
         .collect();
     all_apply(&mut hosts, 50);
 }
@@ -297,7 +297,7 @@ fn m1_a_wiped_directory_does_not_come_back_under_its_old_id() {
     all_apply(&mut hosts, 1);
     hosts.remove(&3).unwrap().close();
     std::fs::remove_dir_all(dir.path().join("3")).unwrap();
-    let mut wiped = Host::start(options(3, &members, Listen::Address(members[&3].clone()), Some(dir.path())));
+    let mut wiped = TestNode::start(options(3, &members, Listen::Address(members[&3].clone()), Some(dir.path())));
     wiped.until("listens", |host| host.listening);
     // The others continue without the wiped node, and it receives no entries from them.
     for n in 1..=50 {
@@ -314,7 +314,7 @@ fn m1_a_wiped_directory_does_not_come_back_under_its_old_id() {
 fn a_call_ends_at_its_deadline_and_at_close() {
     let (_sockets, members) = sockets(3);
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut host = Host::start(options(1, &members, Listen::Socket(socket), None));
+    let mut host = TestNode::start(options(1, &members, Listen::Socket(socket), None));
     let inbox = host.spawned.port.inbox.clone();
     let deadline_ns = Some(now_ns() + 1_000_000);
     inbox.propose(port::Proposal { token: 1, command: Command::new(b""), deadline_ns });
@@ -332,7 +332,7 @@ fn a_call_ends_at_its_deadline_and_at_close() {
 fn a_failed_start_is_explained_in_a_sentence() {
     let (sockets, members) = sockets(1);
     let refused = |options: NodeOptions| {
-        let mut host = Host::start(options);
+        let mut host = TestNode::start(options);
         host.until("stopped", |host| host.stopped.is_some());
         host.stopped.unwrap().unwrap().message
     };
@@ -343,7 +343,7 @@ fn a_failed_start_is_explained_in_a_sentence() {
     assert!(message.contains("insecure=True"), "{message}");
     let dir = tempfile::tempdir().unwrap();
     let listen = || Listen::Address("127.0.0.1:0".into());
-    let mut first = Host::start(options(1, &members, listen(), Some(dir.path())));
+    let mut first = TestNode::start(options(1, &members, listen(), Some(dir.path())));
     first.until("leads", |host| host.leadership.leading_from.is_some());
     let message = refused(options(1, &members, listen(), Some(dir.path())));
     assert!(message.contains(&dir.path().join("1").display().to_string()), "{message}");
@@ -354,14 +354,14 @@ fn a_failed_start_is_explained_in_a_sentence() {
 }
 
 #[test]
-fn members_only_bootstrap_a_node_started_with_fewer_does_not_lead_alone() {
+fn a_member_restarted_with_a_shorter_list_of_members_does_not_lead_alone() {
     let dir = tempfile::tempdir().unwrap();
     let (mut hosts, members) = cluster(3, Some(dir.path()));
     hosts[&1].propose(1, b"x");
     all_apply(&mut hosts, 1);
     hosts.remove(&3).unwrap().close();
     let alone = BTreeMap::from([(3, members[&3].clone())]);
-    let mut split = Host::start(options(3, &alone, Listen::Address(members[&3].clone()), Some(dir.path())));
+    let mut split = TestNode::start(options(3, &alone, Listen::Address(members[&3].clone()), Some(dir.path())));
     split.propose(5, b"y");
     split.until("taken by the others", |host| host.resolved.contains_key(&5));
     let peers = split.spawned.port.status.lock().peers.iter().map(|peer| peer.id).collect::<Vec<_>>();
@@ -370,11 +370,11 @@ fn members_only_bootstrap_a_node_started_with_fewer_does_not_lead_alone() {
     // The addresses in the list may change.
     let mut moved = members.clone();
     moved.insert(1, "localhost:1".into());
-    let mut back = Host::start(options(3, &moved, Listen::Address(members[&3].clone()), Some(dir.path())));
-    back.until("caught up", |host| host.applied.len() == 2);
+    let mut restarted = TestNode::start(options(3, &moved, Listen::Address(members[&3].clone()), Some(dir.path())));
+    restarted.until("caught up", |host| host.applied.len() == 2);
 }
 
-/// Adds a learner with this address. Its data directory is not known yet.
+/// Returns the change that adds a learner with this address. Its data directory is not known yet.
 fn learner(id: u64, address: &str) -> Change {
     Change::AddLearner { id, member: Member { address: address.into(), ..Member::default() } }
 }
@@ -389,7 +389,7 @@ fn a_new_node_waits_to_be_added_is_promoted_and_takes_the_place_of_another() {
     let address = socket.local_addr().unwrap().to_string();
     let mut listed = members.clone();
     listed.insert(4, address.clone());
-    hosts.insert(4, Host::start(options(4, &listed, Listen::Socket(socket), Some(dir.path()))));
+    hosts.insert(4, TestNode::start(options(4, &listed, Listen::Socket(socket), Some(dir.path()))));
     let one = hosts.get_mut(&1).unwrap();
     assert_eq!(one.change(2, vec![learner(4, &address)]), [4]);
     all_apply(&mut hosts, 1);
@@ -397,7 +397,7 @@ fn a_new_node_waits_to_be_added_is_promoted_and_takes_the_place_of_another() {
     hosts.get_mut(&2).unwrap().change(3, vec![Change::Promote(4), Change::Remove(1)]);
     hosts.get_mut(&1).unwrap().until("removed", |host| host.stopped.is_some());
     let fatal = hosts.remove(&1).unwrap().stopped.unwrap().unwrap();
-    assert_eq!(fatal.ended, Some(Ended::Removed));
+    assert_eq!(fatal.exclusion, Some(Exclusion::Removed));
     hosts[&4].propose(4, b"y");
     for id in [2, 3, 4] {
         let host = hosts.get_mut(&id).unwrap();
@@ -410,18 +410,18 @@ fn a_new_node_waits_to_be_added_is_promoted_and_takes_the_place_of_another() {
     // When the new node is restarted, it takes the members from its log, not from the list in its options.
     hosts.remove(&4).unwrap().close();
     let alone = BTreeMap::from([(4, address.clone())]);
-    let mut back = Host::start(options(4, &alone, Listen::Address(address), Some(dir.path())));
-    back.propose(5, b"z");
-    back.until("resolved", |host| host.resolved.contains_key(&5));
+    let mut restarted = TestNode::start(options(4, &alone, Listen::Address(address), Some(dir.path())));
+    restarted.propose(5, b"z");
+    restarted.until("resolved", |host| host.resolved.contains_key(&5));
     // The removed node learns of its removal again when it is restarted.
-    let mut gone = Host::start(options(1, &members, Listen::Address(members[&1].clone()), Some(dir.path())));
+    let mut gone = TestNode::start(options(1, &members, Listen::Address(members[&1].clone()), Some(dir.path())));
     gone.until("removed", |host| host.stopped.is_some());
-    assert_eq!(gone.stopped.clone().flatten().unwrap().ended, Some(Ended::Removed));
+    assert_eq!(gone.stopped.clone().flatten().unwrap().exclusion, Some(Exclusion::Removed));
 }
 
 /// Asks the nodes in `members`, one after the other, to add a node with this name, until one of them succeeds.
 fn join(members: &BTreeMap<u64, String>, name: &str, identity: u128, address: &str) -> Joined {
-    let ask = AdminAsk::Join(Join {
+    let ask = AdminOperation::Join(Join {
         name: name.into(),
         identity: identity.to_be_bytes().to_vec(),
         address: address.into(),
@@ -440,12 +440,12 @@ fn join(members: &BTreeMap<u64, String>, name: &str, identity: u128, address: &s
     panic!("{name} got no place");
 }
 
-fn named(id: u64, name: &str, identity: Option<u128>, options: NodeOptions) -> NodeOptions {
-    NodeOptions { id, joins: Some(Joins { name: name.into(), identity }), ..options }
+fn joining_by_name(id: u64, name: &str, identity: Option<u128>, options: NodeOptions) -> NodeOptions {
+    NodeOptions { id, joins: Some(JoinOptions { name: name.into(), identity }), ..options }
 }
 
 #[test]
-fn a_node_that_joins_by_its_name_gets_an_id_and_a_vote_and_takes_the_place_of_its_lost_self() {
+fn a_node_that_joins_by_name_becomes_a_voter_and_replaces_the_stopped_member_of_that_name() {
     let dir = tempfile::tempdir().unwrap();
     let (mut hosts, mut members) = cluster(3, Some(dir.path()));
     hosts[&1].propose(1, b"x");
@@ -453,21 +453,21 @@ fn a_node_that_joins_by_its_name_gets_an_id_and_a_vote_and_takes_the_place_of_it
     for (id, identity) in [(4, 0xd), (5, 0xe)] {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap().to_string();
-        let place = join(&members, "app-3", identity, &address);
-        assert_eq!(place.id, id);
+        let joined = join(&members, "app-3", identity, &address);
+        assert_eq!(joined.id, id);
         assert_eq!(join(&members, "app-3", identity, &address).id, id, "asked again");
-        let mut listed = place.members.clone();
+        let mut listed = joined.members.clone();
         listed.insert(id, address.clone());
         let start = options(id, &listed, Listen::Socket(socket), Some(dir.path()));
-        hosts.insert(id, Host::start(named(id, "app-3", Some(identity), start)));
+        hosts.insert(id, TestNode::start(joining_by_name(id, "app-3", Some(identity), start)));
         members.insert(id, address.clone());
-        let voters = |host: &Host| {
+        let voters = |host: &TestNode| {
             let status = host.spawned.port.status.lock();
             let peers = status.peers.iter().filter(|peer| peer.votes).map(|peer| peer.id);
             peers.chain(status.votes.then_some(status.id)).collect::<std::collections::BTreeSet<_>>()
         };
         hosts.get_mut(&id).unwrap().until("has its vote", |host| voters(host) == [1, 2, 3, id].into());
-        let refused = AdminAsk::Join(Join {
+        let refused = AdminOperation::Join(Join {
             name: "app-3".into(),
             identity: vec![7; 16],
             address: "elsewhere:1".into(),
@@ -476,12 +476,12 @@ fn a_node_that_joins_by_its_name_gets_an_id_and_a_vote_and_takes_the_place_of_it
         if id == 4 {
             // After a restart, the node knows its id. While it runs, no other node can take its name.
             hosts.remove(&4).unwrap().close();
-            let record = inspect::recorded(&dir.path().join("4")).unwrap().unwrap();
+            let record = inspect::stored_node_record(&dir.path().join("4")).unwrap().unwrap();
             assert_eq!((record.id, record.identity), (4, identity));
             let again = options(4, &listed, Listen::Address(address.clone()), Some(dir.path()));
-            let mut back = Host::start(named(4, "app-3", None, again));
-            back.propose(10, b"y");
-            back.until("resolved", |host| host.resolved.contains_key(&10));
+            let mut restarted = TestNode::start(joining_by_name(4, "app-3", None, again));
+            restarted.propose(10, b"y");
+            restarted.until("resolved", |host| host.resolved.contains_key(&10));
             let call = ToolCall {
                 address: members[&1].clone(),
                 cluster: "test".into(),
@@ -494,7 +494,7 @@ fn a_node_that_joins_by_its_name_gets_an_id_and_a_vote_and_takes_the_place_of_it
             });
             let problem = call.run(&AtomicBool::new(false)).unwrap_err().to_string();
             assert!(problem.contains("app-3") && problem.contains("stop it first"), "{problem}");
-            back.close();
+            restarted.close();
             members.remove(&4);
             hosts.get_mut(&1).unwrap().until("gone", |host| {
                 host.spawned.port.status.lock().peers.iter().any(|peer| peer.id == 4 && !peer.connected)
@@ -506,23 +506,28 @@ fn a_node_that_joins_by_its_name_gets_an_id_and_a_vote_and_takes_the_place_of_it
 }
 
 #[test]
-fn s2_a_directory_that_takes_another_id_before_it_belongs_to_a_cluster_goes_on_counting_its_starts() {
+fn s2_the_boot_number_keeps_growing_when_an_unformed_directory_gets_another_id() {
     let dir = tempfile::tempdir().unwrap();
     let unreachable = (1..=3).map(|id| (id, format!("127.0.0.1:{id}"))).collect::<BTreeMap<_, _>>();
     for (boot, id) in [(1, 1), (2, 1), (3, 2), (4, 1)] {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let start = NodeOptions {
             data_dir: Some(dir.path().join("node")),
-            ..named(id, "app-0", Some(0xa), options(id, &unreachable, Listen::Socket(socket), Some(dir.path())))
+            ..joining_by_name(
+                id,
+                "app-0",
+                Some(0xa),
+                options(id, &unreachable, Listen::Socket(socket), Some(dir.path())),
+            )
         };
-        Host::start(start).close();
-        let record = inspect::recorded(&dir.path().join("node")).unwrap().unwrap();
+        TestNode::start(start).close();
+        let record = inspect::stored_node_record(&dir.path().join("node")).unwrap().unwrap();
         assert_eq!((record.id, record.boot, record.identity), (id, boot, 0xa));
     }
 }
 
 #[test]
-fn m3_a_cluster_that_lost_its_quorum_goes_on_from_one_directory_and_the_others_are_out() {
+fn m3_a_cluster_without_a_quorum_is_recovered_from_one_directory_and_former_members_stop() {
     let dir = tempfile::tempdir().unwrap();
     let (mut hosts, members) = cluster(3, Some(dir.path()));
     for n in 0..50 {
@@ -554,23 +559,23 @@ fn m3_a_cluster_that_lost_its_quorum_goes_on_from_one_directory_and_the_others_a
     assert_eq!(report.replicated.unwrap().conf_state.voters, [1]);
     assert!(matches!(recover::preview(&path), Err(recover::RecoverError::Alone(1))));
 
-    let mut one = Host::start(options(1, &members, Listen::Address(members[&1].clone()), Some(dir.path())));
+    let mut one = TestNode::start(options(1, &members, Listen::Address(members[&1].clone()), Some(dir.path())));
     one.propose(100, b"alone");
     one.until("resolved", |host| host.resolved.contains_key(&100));
     assert_eq!(one.applied.len(), 51, "nothing that its log held is gone");
     // Nodes 2 and 3 return. They were a majority of the former members, but no longer belong to the cluster.
-    let mut old =
-        [2, 3].map(|id| Host::start(options(id, &members, Listen::Address(members[&id].clone()), Some(dir.path()))));
+    let mut old = [2, 3]
+        .map(|id| TestNode::start(options(id, &members, Listen::Address(members[&id].clone()), Some(dir.path()))));
     for host in &mut old {
         host.until("superseded", |host| host.stopped.is_some());
-        assert_eq!(host.stopped.clone().flatten().unwrap().ended, Some(Ended::Superseded));
+        assert_eq!(host.stopped.clone().flatten().unwrap().exclusion, Some(Exclusion::Superseded));
     }
     // New members replace them.
     for id in [4, 5] {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap().to_string();
         let listed = BTreeMap::from([(1, members[&1].clone()), (id, address.clone())]);
-        let mut host = Host::start(options(id, &listed, Listen::Socket(socket), Some(dir.path())));
+        let mut host = TestNode::start(options(id, &listed, Listen::Socket(socket), Some(dir.path())));
         one.change(200 + id, vec![learner(id, &address)]);
         one.change(300 + id, vec![Change::Promote(id)]);
         host.until("applied", |host| host.applied.len() == 51);
@@ -582,7 +587,7 @@ fn m3_a_cluster_that_lost_its_quorum_goes_on_from_one_directory_and_the_others_a
 }
 
 #[test]
-fn m3_what_cannot_be_recovered_is_left_alone() {
+fn m3_a_directory_that_cannot_be_recovered_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let nothing = recover::recover(dir.path(), None).unwrap_err().to_string();
     assert!(nothing.contains("not a node's data directory"), "{nothing}");
@@ -595,7 +600,7 @@ fn m3_what_cannot_be_recovered_is_left_alone() {
     let (mut sockets, members) = sockets(2);
     let socket = Listen::Socket(sockets.remove(0));
     let unformed = NodeOptions { data_dir: Some(dir.path().join("u")), ..options(1, &members, socket, None) };
-    let mut host = Host::start(unformed);
+    let mut host = TestNode::start(unformed);
     host.until("listens", |host| host.listening);
     host.close();
     let unformed = recover::recover(&dir.path().join("u"), None).unwrap_err().to_string();
@@ -613,7 +618,7 @@ fn m1_a_wiped_disk_comes_back_under_a_new_id_only() {
     let mut listed = members.clone();
     let address = listed.remove(&3).unwrap();
     listed.insert(4, address.clone());
-    let new = Host::start(options(4, &listed, Listen::Address(address.clone()), Some(dir.path())));
+    let new = TestNode::start(options(4, &listed, Listen::Address(address.clone()), Some(dir.path())));
     hosts.insert(4, new);
     let one = hosts.get_mut(&1).unwrap();
     one.change(2, vec![learner(4, &address), Change::Remove(3)]);
@@ -637,16 +642,16 @@ fn a_node_far_behind_catches_up_without_losing_its_connection() {
         hosts[&1].propose(n, &[n as u8; 64 << 10]);
     }
     hosts.get_mut(&1).unwrap().until("committed", |host| host.resolved.len() as u64 == count + 1);
-    let mut back = Host::start(options(3, &members, Listen::Address(members[&3].clone()), Some(dir.path())));
-    back.until("caught up", |host| host.applied.len() as u64 == count + 1);
+    let mut restarted = TestNode::start(options(3, &members, Listen::Address(members[&3].clone()), Some(dir.path())));
+    restarted.until("caught up", |host| host.applied.len() as u64 == count + 1);
 }
 
 #[test]
-fn all_that_may_be_on_its_way_to_a_peer_fits_a_connection() {
+fn the_limits_of_a_connection_allow_for_all_messages_in_flight() {
     for (entry, message, inflight) in [(8 << 20, 1 << 20, 32), (64 << 20, 1 << 10, 256), (1 << 10, 64 << 20, 1_000)] {
         let tuning =
             Tuning { max_entry_bytes: entry, max_message_bytes: message, max_inflight_messages: inflight, ..tuning() };
-        let network = tuning.network();
+        let network = tuning.network_options();
         assert!(network.backlog_bytes_max > message as usize * inflight + crate::engine::FORWARDED_BYTES_MAX);
         // Another node with higher limits may lead.
         assert!(network.frame_bytes_max > 3 * (64 << 20));
@@ -661,12 +666,12 @@ fn a_node_is_dialled_where_it_advertises_itself() {
     // address.
     members.insert(2, TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string());
     let mut sockets = sockets.into_iter().map(Listen::Socket);
-    let mut one = Host::start(options(1, &members, sockets.next().unwrap(), None));
+    let mut one = TestNode::start(options(1, &members, sockets.next().unwrap(), None));
     let advertise = Some(actual.clone());
     let two = NodeOptions { advertise, ..options(2, &members, sockets.next().unwrap(), None) };
-    let mut two = Host::start(two);
+    let mut two = TestNode::start(two);
     one.until("leads", |host| host.leadership.leading_from.is_some());
-    let shown = |host: &Host| host.spawned.port.status.lock().peers[0].address.clone();
+    let shown = |host: &TestNode| host.spawned.port.status.lock().peers[0].address.clone();
     one.propose(1, b"x");
     one.until("resolved", |host| host.resolved.len() == 1);
     assert_eq!(shown(&one), actual);
@@ -692,7 +697,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Waits until the files below `dir` no longer change.
-fn settled(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn wait_until_files_settle(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let deadline = Instant::now() + DEADLINE;
     let mut found = files(dir);
     loop {
@@ -716,10 +721,10 @@ fn a_panic_of_the_engine_stops_the_node_as_a_whole_and_leaves_its_files_as_they_
             hosts[&1].propose(n, &n.to_le_bytes());
         }
         all_apply(&mut hosts, 20);
-        let role = |host: &Host| host.spawned.port.status.lock().role;
+        let role = |host: &TestNode| host.spawned.port.status.lock().role;
         let id = *hosts.iter().find(|(_, host)| role(host) == victim).expect(victim).0;
         let (mut one, peer) = (hosts.remove(&id).unwrap(), 1 + id % 3);
-        let before = settled(&dir.path().join(id.to_string()));
+        let before = wait_until_files_settle(&dir.path().join(id.to_string()));
         // raft-rs 0.7 panics on this message (tikv#994).
         let term = one.spawned.port.status.lock().term + 1;
         let mut beyond = Message { from: peer, to: id, term, commit: 1_000, ..Default::default() };
@@ -743,7 +748,7 @@ fn a_panic_of_the_engine_stops_the_node_as_a_whole_and_leaves_its_files_as_they_
         hosts[&peer].propose(30, b"without it");
         hosts.get_mut(&peer).unwrap().until("applied", |host| host.applied.len() == 21);
         let listen = Listen::Address(members[&id].clone());
-        hosts.insert(id, Host::start(options(id, &members, listen, Some(dir.path()))));
+        hosts.insert(id, TestNode::start(options(id, &members, listen, Some(dir.path()))));
         all_apply(&mut hosts, 21);
     }
 }
@@ -761,23 +766,28 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn connected(host: &Host, peer: u64) -> bool {
+fn is_connected(host: &TestNode, peer: u64) -> bool {
     let status = host.spawned.port.status.lock();
     status.peers.iter().any(|other| other.id == peer && other.connected)
 }
 
 /// A cluster after node 3 was restarted from an older copy of its directory, and the others were restarted too. `logs`
 /// has the log messages of each node.
-struct PutBack {
-    hosts: BTreeMap<u64, Host>,
+struct RolledBackCluster {
+    hosts: BTreeMap<u64, TestNode>,
     logs: BTreeMap<u64, TestLog>,
 }
 
-fn put_back(mut hosts: BTreeMap<u64, Host>, members: &BTreeMap<u64, String>, dir: &Path, older: &Path) -> PutBack {
+fn roll_back_node_3(
+    mut hosts: BTreeMap<u64, TestNode>,
+    members: &BTreeMap<u64, String>,
+    dir: &Path,
+    older: &Path,
+) -> RolledBackCluster {
     // Close node 3 first, and wait until the others have received its last message.
     hosts.remove(&3).unwrap().close();
     for (_, mut host) in hosts {
-        host.until("node 3 is gone", |host| !connected(host, 3));
+        host.until("node 3 is gone", |host| !is_connected(host, 3));
         host.close();
     }
     let data = dir.join("3");
@@ -786,13 +796,13 @@ fn put_back(mut hosts: BTreeMap<u64, Host>, members: &BTreeMap<u64, String>, dir
     let logs: BTreeMap<_, _> = (1..=3).map(|id| (id, TestLog::default())).collect();
     let hosts = (1..=3).map(|id| {
         let options = options(id, members, Listen::Address(members[&id].clone()), Some(dir));
-        (id, Host::start(NodeOptions { dispatch: logs[&id].dispatch(), ..options }))
+        (id, TestNode::start(NodeOptions { dispatch: logs[&id].dispatch(), ..options }))
     });
-    PutBack { hosts: hosts.collect(), logs }
+    RolledBackCluster { hosts: hosts.collect(), logs }
 }
 
-impl PutBack {
-    fn refused_on_both_sides(mut self, reason: &str) {
+impl RolledBackCluster {
+    fn assert_refusal_logged_on_both_sides(mut self, reason: &str) {
         for peer in [1, 2] {
             let there = || self.logs[&peer].lines(reason);
             let here = || self.logs[&3].lines(reason);
@@ -830,14 +840,15 @@ fn s2_an_older_copy_is_refused_by_peers_that_were_restarted_since() {
             copy(&data, &older);
         }
         let listen = Listen::Address(members[&3].clone());
-        let mut back = Host::start(options(3, &members, listen, Some(dir.path())));
-        back.until("caught up", |host| host.applied.len() == 1);
-        hosts.insert(3, back);
+        let mut restarted = TestNode::start(options(3, &members, listen, Some(dir.path())));
+        restarted.until("caught up", |host| host.applied.len() == 1);
+        hosts.insert(3, restarted);
         for peer in [1, 2] {
-            hosts.get_mut(&peer).unwrap().until("met", |host| connected(host, 3));
+            hosts.get_mut(&peer).unwrap().until("met", |host| is_connected(host, 3));
         }
     }
-    put_back(hosts, &members, dir.path(), &older).refused_on_both_sides("comes with boot 2, but boot 4 was seen");
+    roll_back_node_3(hosts, &members, dir.path(), &older)
+        .assert_refusal_logged_on_both_sides("comes with boot 2, but boot 4 was seen");
 }
 
 #[test]
@@ -847,7 +858,7 @@ fn s2_a_copy_of_a_running_node_is_refused_by_peers_that_were_restarted_since() {
     hosts[&1].propose(1, b"x");
     all_apply(&mut hosts, 1);
     let (data, older) = (dir.path().join("3"), dir.path().join("older"));
-    settled(&data);
+    wait_until_files_settle(&data);
     copy(&data, &older);
     for n in 0..20 {
         hosts[&2].propose(n, b"acknowledged by it, and not in the copy");
@@ -855,5 +866,5 @@ fn s2_a_copy_of_a_running_node_is_refused_by_peers_that_were_restarted_since() {
     all_apply(&mut hosts, 21);
     let last = hosts[&3].spawned.port.status.lock().last_index;
     let reason = format!("acknowledged entry {last}, and its log ends at {}", last - 20);
-    put_back(hosts, &members, dir.path(), &older).refused_on_both_sides(&reason);
+    roll_back_node_3(hosts, &members, dir.path(), &older).assert_refusal_logged_on_both_sides(&reason);
 }

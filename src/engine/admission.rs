@@ -7,7 +7,7 @@ use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{RawNode, StateRole, Storage};
 
 use super::reads::context_origin;
-use super::replicated::{is_sound, Replicated};
+use super::replicated::{is_valid_conf_state, ReplicatedState};
 use super::NodeId;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
@@ -20,8 +20,8 @@ const PENDING_READS_MAX: usize = 1024;
 
 /// Why a message was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum Refused {
-    /// Sender or receiver are not those of the connection.
+pub enum DropReason {
+    /// The message's `from` or `to` does not match the connection.
     #[error("it is not addressed from that peer to this node")]
     Address,
     /// Its sender is not a member.
@@ -42,8 +42,8 @@ pub enum Refused {
     /// A vote that this node has not requested yet: it sends the request once its whole log is durable (Raft thesis
     /// 3.8).
     #[error("it grants a vote that this node has not asked for yet")]
-    UnaskedVote,
-    /// More reads than all members can have under way.
+    UnrequestedVote,
+    /// More ReadIndex requests are pending than correct members would send.
     #[error("more reads are pending than all members can have requested")]
     ReadFlood,
     /// A rejection that came after a later acknowledgement (raft-rs #555).
@@ -52,16 +52,16 @@ pub enum Refused {
     /// A request to campaign (`MsgTimeoutNow`) while raft-rs cannot campaign. Its sender gives up after an election
     /// timeout.
     #[error("this node is installing a snapshot, or its log is not durable yet")]
-    Installing,
+    CannotCampaign,
     /// A read request to a former leader. Its sender repeats it.
     #[error("this node does not lead")]
     NotLeader,
 }
 
-impl Refused {
-    /// Whether a correct peer can cause this, when messages cross.
-    pub fn is_honest(self) -> bool {
-        matches!(self, Self::Stale | Self::NotLeader | Self::Installing)
+impl DropReason {
+    /// Whether a correct peer can cause this, for example with a delayed message.
+    pub fn is_benign(self) -> bool {
+        matches!(self, Self::Stale | Self::NotLeader | Self::CannotCampaign)
     }
 }
 
@@ -73,66 +73,67 @@ pub fn admit_snapshot<S: Storage>(
     from: NodeId,
     message: &Message,
     name: &SnapshotName,
-    state: &Replicated,
-) -> Result<(), Refused> {
+    state: &ReplicatedState,
+) -> Result<(), DropReason> {
     let raft = &raw.raft;
     if message.from != from || message.to != raft.id || from == raft.id {
-        return Err(Refused::Address);
+        return Err(DropReason::Address);
     }
     let snapshot = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     let Some(metadata) = snapshot.filter(|_| message.msg_type == MessageType::MsgSnapshot as i32) else {
-        return Err(Refused::Type);
+        return Err(DropReason::Type);
     };
-    let same = (metadata.index, metadata.term) == (name.index, name.term)
+    let matches_file = (metadata.index, metadata.term) == (name.index, name.term)
         && metadata.conf_state.as_ref() == Some(&state.conf_state);
     let counters = [message.term, metadata.index, metadata.term, message.index, message.log_term, message.commit];
     let bounded = counters.iter().all(|counter| *counter <= COUNTER_MAX);
-    // No snapshot is from before the bootstrap, or from a later term than its sender's.
-    let sane = metadata.index > 0 && metadata.term > 0 && metadata.term <= message.term && message.entries.is_empty();
+    // A snapshot cannot be from before the first entry, or from a later term than its sender's.
+    let is_plausible =
+        metadata.index > 0 && metadata.term > 0 && metadata.term <= message.term && message.entries.is_empty();
     // A committed entry never changes (Raft paper 5.4), so its term must be the same.
     let contradicts = metadata.index <= raft.raft_log.committed
         && raft.raft_log.term(metadata.index).is_ok_and(|term| term != 0 && term != metadata.term);
-    if !same || !bounded || !sane || contradicts || !is_sound(&state.conf_state) {
-        return Err(Refused::Field);
+    if !matches_file || !bounded || !is_plausible || contradicts || !is_valid_conf_state(&state.conf_state) {
+        return Err(DropReason::Field);
     }
     Ok(())
 }
 
-/// Messages that this node accepts from a peer that it does not know as a member. This node may have yet to apply the
-/// change that added the peer, and may need the peer's vote or entries for that (Raft thesis 4.1).
+/// Whether this node accepts this type of message from a peer that it does not know as a member. This node may have yet
+/// to apply the change that added the peer, and may need the peer's vote or entries for that (Raft thesis 4.1).
 fn is_accepted_from_unknown(kind: MessageType) -> bool {
     use MessageType::{MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgTimeoutNow};
     matches!(kind, MsgAppend | MsgHeartbeat | MsgRequestVote | MsgRequestPreVote | MsgTimeoutNow)
 }
 
 /// The node that started the ReadIndex round of a message; `None` if the message cannot belong to a round.
-fn reader_of(message: &Message) -> Option<NodeId> {
+fn read_origin(message: &Message) -> Option<NodeId> {
     let [entry] = message.entries.as_slice() else { return None };
     context_origin(&entry.data)
 }
 
 /// Checks a message of the authenticated peer `from`.
-pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> Result<(), Refused> {
+pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> Result<(), DropReason> {
     let raft = &raw.raft;
     if message.from != from || message.to != raft.id || from == raft.id {
-        return Err(Refused::Address);
+        return Err(DropReason::Address);
     }
     // `get_msg_type` and `get_entry_type` panic on a number that they do not know.
-    let kind = MessageType::from_i32(message.msg_type).ok_or(Refused::Type)?;
+    let kind = MessageType::from_i32(message.msg_type).ok_or(DropReason::Type)?;
     if raft.prs().get(from).is_none() && !is_accepted_from_unknown(kind) {
-        return Err(Refused::NotAMember);
+        return Err(DropReason::NotAMember);
     }
     if message.entries.iter().any(|entry| EntryType::from_i32(entry.entry_type).is_none()) {
-        return Err(Refused::Field);
+        return Err(DropReason::Field);
     }
     let is_read_request = kind == MessageType::MsgReadIndex;
     // raft-rs treats a message without a term as a local one. Only read requests have none.
     if (message.term == 0) != is_read_request {
-        return Err(Refused::Field);
+        return Err(DropReason::Field);
     }
     let Message { term, log_term, index, commit, commit_term, reject_hint, .. } = *message;
     if [term, log_term, index, commit, commit_term, reject_hint].iter().any(|counter| *counter > COUNTER_MAX) {
-        return Err(Refused::Field);
+        return Err(DropReason::Field);
     }
     let last_index = raft.raft_log.last_index();
     match kind {
@@ -141,57 +142,57 @@ pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> R
             let terms = message.entries.iter().map(|entry| entry.term);
             let ascending = terms.clone().zip(terms.clone().skip(1)).all(|(one, next)| one <= next);
             let bounded = terms.clone().all(|term| term > 0 && term <= message.term);
-            let begins_later = terms.clone().next().is_none_or(|term| message.log_term <= term);
+            let follows_log_term = terms.clone().next().is_none_or(|term| message.log_term <= term);
             // For raft-rs, indexes beyond its log have term zero. So it would accept `log_term` zero there, and append
             // after a gap.
-            let as_sent = log_term > 0 && contiguous && ascending && bounded && begins_later;
-            if !as_sent && !mutants::on(Mutant::AdmitGap) {
-                return Err(Refused::Field);
+            let is_well_formed = log_term > 0 && contiguous && ascending && bounded && follows_log_term;
+            if !is_well_formed && !mutants::on(Mutant::AdmitGap) {
+                return Err(DropReason::Field);
             }
         }
         MessageType::MsgHeartbeat
             if message.commit > last_index && message.term >= raft.term && !mutants::on(Mutant::AdmitLostLog) =>
         {
-            return Err(Refused::LostLog);
+            return Err(DropReason::LostLog);
         }
         MessageType::MsgAppendResponse => {
             let matched = raft.prs().get(from).map_or(0, |progress| progress.matched);
             // No node requests snapshots by this field.
             if message.request_snapshot != 0 {
-                return Err(Refused::Field);
+                return Err(DropReason::Field);
             }
             if message.reject && index <= matched && !mutants::on(Mutant::AdmitStaleReject) {
-                return Err(Refused::Stale);
+                return Err(DropReason::Stale);
             }
             // raft-rs ignores acknowledgements of an earlier term.
-            let of_this_leader = raft.state == StateRole::Leader && term == raft.term;
-            if !message.reject && index > last_index && of_this_leader && !mutants::on(Mutant::AdmitUnknownEntries) {
-                return Err(Refused::UnknownEntries);
+            let is_own_term = raft.state == StateRole::Leader && term == raft.term;
+            if !message.reject && index > last_index && is_own_term && !mutants::on(Mutant::AdmitUnknownEntries) {
+                return Err(DropReason::UnknownEntries);
             }
         }
         MessageType::MsgRequestVoteResponse => {
             let durable = raft.raft_log.persisted == last_index;
             if !message.reject && raft.state == StateRole::Candidate && !durable {
-                return Err(Refused::UnaskedVote);
+                return Err(DropReason::UnrequestedVote);
             }
         }
         MessageType::MsgReadIndex if message.entries.is_empty() && mutants::on(Mutant::AdmitEmptyRead) => {}
         MessageType::MsgReadIndex => {
-            if reader_of(message) != Some(from) {
-                return Err(Refused::Field);
+            if read_origin(message) != Some(from) {
+                return Err(DropReason::Field);
             }
             // raft-rs would forward it to the leader with `from` as its sender, and the leader would refuse it. A
             // leader that is no longer a voter may have been replaced without knowing it (rule M2).
             if raft.state != StateRole::Leader || !raft.prs().conf().voters().contains(raft.id) {
-                return Err(Refused::NotLeader);
+                return Err(DropReason::NotLeader);
             }
             if raft.pending_read_count() >= PENDING_READS_MAX {
-                return Err(Refused::ReadFlood);
+                return Err(DropReason::ReadFlood);
             }
         }
-        MessageType::MsgReadIndexResp if reader_of(message) != Some(raft.id) => return Err(Refused::Field),
+        MessageType::MsgReadIndexResp if read_origin(message) != Some(raft.id) => return Err(DropReason::Field),
         // Only the leader transfers leadership.
-        MessageType::MsgTimeoutNow if from != raft.leader_id => return Err(Refused::Field),
+        MessageType::MsgTimeoutNow if from != raft.leader_id => return Err(DropReason::Field),
         MessageType::MsgTimeoutNow
         | MessageType::MsgReadIndexResp
         | MessageType::MsgHeartbeat
@@ -208,7 +209,7 @@ pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> R
         // Only the leader starts a transfer. A follower panics when it forwards this.
         | MessageType::MsgTransferLeader
         | MessageType::MsgSnapStatus
-        | MessageType::MsgCheckQuorum => return Err(Refused::Type),
+        | MessageType::MsgCheckQuorum => return Err(DropReason::Type),
     }
     Ok(())
 }

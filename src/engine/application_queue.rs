@@ -1,37 +1,37 @@
 //! Entries that the engine has applied and the application has not (rules C1, C5).
 //!
-//! The next commands for the application are kept in memory (`fresh`), up to a number of bytes. Later ones are read
+//! The next commands for the application are kept in memory (`buffer`), up to a number of bytes. Later ones are read
 //! again from the log.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::command::{Command, CommandKind};
 use super::log_view::LogView;
-use super::replicated::Replicated;
-use super::{Applied, Fault, Token};
+use super::replicated::ReplicatedState;
+use super::{AppliedCommand, Fault, Token};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
 /// The next step of the application (rules C1, C2).
 #[derive(Debug)]
-pub enum HandOut {
+pub enum ApplicationStep {
     /// Apply these.
     Apply(AppliedBatch),
     /// Take a snapshot before applying more.
-    Capture(Marker),
+    Capture(SnapshotMarker),
     /// Replace the application's state by this snapshot.
     Restore(SnapshotName),
 }
 
 /// The point in the application's queue at which a snapshot is taken.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Marker {
+pub struct SnapshotMarker {
     /// Index of the last entry before it.
     pub index: u64,
     /// That entry's term.
     pub term: u64,
-    /// The engine's state there, which is written into the snapshot first.
-    pub meta: Box<Replicated>,
+    /// The engine's replicated state at `index`. The snapshot's file begins with it.
+    pub meta: Box<ReplicatedState>,
 }
 
 /// Approximate memory of a queued entry, besides its payload.
@@ -41,7 +41,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 #[derive(Debug)]
 pub struct AppliedBatch {
     /// The commands, in log order.
-    pub entries: Vec<Applied>,
+    pub entries: Vec<AppliedCommand>,
     /// After this batch, the application has applied everything through this index.
     pub through: u64,
     /// The memory that the commands take.
@@ -51,208 +51,216 @@ pub struct AppliedBatch {
 /// How far the application is in the log, and the entries that it has yet to apply.
 #[derive(Default)]
 pub struct ApplicationQueue {
-    /// The application has replicated objects, so it is handed their commands, and entries that advance replicated
+    /// The application has replicated objects, so it also gets their commands, and entries that advance replicated
     /// time.
-    pub takes_objects: bool,
+    pub has_objects: bool,
     /// The application has applied everything through this index.
     pub applied: u64,
-    /// Replicated time at which the application has something to do; `u64::MAX` for none.
+    /// Replicated time at which the application's next timeout is due; `u64::MAX` for none.
     pub alarm_ns: u64,
-    /// The application has been handed everything through this index.
-    handed: u64,
-    fresh: VecDeque<Applied>,
-    /// Every entry after `handed` through this index is in `fresh`, or not for the application.
-    fresh_through: u64,
-    fresh_bytes: usize,
-    pub fresh_bytes_max: usize,
-    /// Calls whose entries are after `fresh_through`, by index.
+    /// Every entry through this index has been delivered to the application.
+    delivered: u64,
+    buffer: VecDeque<AppliedCommand>,
+    /// Every entry after `delivered` through this index is in `buffer`, or not for the application.
+    buffered_through: u64,
+    buffered_bytes: usize,
+    pub buffered_bytes_max: usize,
+    /// Calls whose entries are after `buffered_through`, by index.
     tokens: BTreeMap<u64, Token>,
-    /// The next snapshot. Later entries are handed out after it.
-    pub marker: Option<Marker>,
+    /// Where the next snapshot is taken. Later entries are delivered only after the request for that snapshot.
+    pub marker: Option<SnapshotMarker>,
     /// A snapshot that the application gets before anything else.
-    restore: Restore,
+    restore: PendingRestore,
 }
 
 /// A snapshot that replaces the application's state.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-enum Restore {
+enum PendingRestore {
     #[default]
-    No,
+    None,
     /// Once the snapshot is durable.
-    Later(SnapshotName),
-    Now(SnapshotName),
+    WhenDurable(SnapshotName),
+    Ready(SnapshotName),
 }
 
-pub(super) fn weight(payload: &Command) -> usize {
-    payload.as_bytes().len() + ENTRY_OVERHEAD_BYTES
+/// Approximate memory that a queued command takes.
+pub(super) fn memory_bytes(command: &Command) -> usize {
+    command.as_bytes().len() + ENTRY_OVERHEAD_BYTES
 }
 
 impl ApplicationQueue {
-    /// The application has applied everything through `index`.
-    pub fn new(index: u64, fresh_bytes_max: usize) -> Self {
+    /// Creates the queue of an application that has applied everything through `index`.
+    pub fn new(index: u64, buffered_bytes_max: usize) -> Self {
         Self {
             applied: index,
             alarm_ns: u64::MAX,
-            handed: index,
-            fresh_through: index,
-            fresh_bytes_max,
+            delivered: index,
+            buffered_through: index,
+            buffered_bytes_max,
             ..Self::default()
         }
     }
 
-    /// The node starts from this snapshot.
-    pub fn restore(&mut self, name: SnapshotName) {
-        (self.handed, self.fresh_through) = (name.index, name.index);
-        self.restore = Restore::Now(name);
+    /// Makes the application begin with this snapshot, when the node starts.
+    pub fn start_from_snapshot(&mut self, name: SnapshotName) {
+        (self.delivered, self.buffered_through) = (name.index, name.index);
+        self.restore = PendingRestore::Ready(name);
     }
 
     /// A new application replaces the last one, whose calls have ended. It begins with `snapshot`, or else at the start
     /// of the log, after `index`. If a snapshot is due, the new application takes it.
     pub fn restart(&mut self, index: u64, snapshot: Option<SnapshotName>) {
-        self.fresh.clear();
+        self.buffer.clear();
         self.tokens.clear();
-        (self.applied, self.fresh_bytes, self.alarm_ns) = (index, 0, u64::MAX);
+        (self.applied, self.buffered_bytes, self.alarm_ns) = (index, 0, u64::MAX);
         // A snapshot of another node has replaced the log, although it is not durable yet.
-        if let Restore::Later(name) = self.restore {
-            self.fresh_through = name.index;
+        if let PendingRestore::WhenDurable(name) = self.restore {
+            self.buffered_through = name.index;
             return;
         }
-        self.keep(index);
-        snapshot.into_iter().for_each(|name| self.restore(name));
+        self.resume_after(index);
+        snapshot.into_iter().for_each(|name| self.start_from_snapshot(name));
     }
 
-    /// The application's own durable state contains every entry through `index`, and stays (rule D2).
-    pub fn keep(&mut self, index: u64) {
-        (self.handed, self.fresh_through) = (index, index);
-        self.restore = Restore::No;
+    /// Resumes delivery after `index`, without a snapshot: the application's own state contains every entry through
+    /// that index (rule D2).
+    pub fn resume_after(&mut self, index: u64) {
+        (self.delivered, self.buffered_through) = (index, index);
+        self.restore = PendingRestore::None;
     }
 
     /// Replaces everything by a snapshot of another node. The application gets it when it is durable here
-    /// ([`Self::installed`]): an application with durable state must never be ahead of its node's log. Returns the
-    /// calls whose entries the application is not handed.
+    /// ([`Self::mark_snapshot_durable`]): an application with durable state must never be ahead of its node's log.
+    /// Returns the calls whose entries will never be delivered to the application.
     pub fn install(&mut self, name: SnapshotName) -> Vec<Token> {
-        let fresh = std::mem::take(&mut self.fresh).into_iter().filter_map(|applied| applied.token);
-        let lost = fresh.chain(std::mem::take(&mut self.tokens).into_values()).collect();
-        self.fresh_bytes = 0;
-        self.fresh_through = name.index;
+        let buffered = std::mem::take(&mut self.buffer).into_iter().filter_map(|applied| applied.token);
+        let lost = buffered.chain(std::mem::take(&mut self.tokens).into_values()).collect();
+        self.buffered_bytes = 0;
+        self.buffered_through = name.index;
         self.marker = None;
         self.restore = match mutants::on(Mutant::RestoreTooEarly) {
-            true => Restore::Now(name),
-            false => Restore::Later(name),
+            true => PendingRestore::Ready(name),
+            false => PendingRestore::WhenDurable(name),
         };
         lost
     }
 
-    /// The last installed snapshot is durable.
-    pub fn installed(&mut self) {
-        if let Restore::Later(name) = self.restore {
-            self.restore = Restore::Now(name);
+    /// Records that the last installed snapshot is durable, so that the application may restore it.
+    pub fn mark_snapshot_durable(&mut self) {
+        if let PendingRestore::WhenDurable(name) = self.restore {
+            self.restore = PendingRestore::Ready(name);
         }
     }
 
     /// Whether the application is ahead of the engine, which has applied entries through `index`. An application with
     /// durable state can be ahead after a restart (rule D2). No snapshot of `index` can be taken then.
     pub fn is_ahead_of(&self, index: u64) -> bool {
-        self.handed > index
+        self.delivered > index
     }
 
-    /// Bytes in memory, and the largest command among them.
+    /// The bytes of all buffered commands, and of the largest one.
     #[cfg(feature = "sim")]
     pub fn sizes(&self) -> (usize, usize) {
-        let largest = self.fresh.iter().map(|applied| weight(&applied.command)).max();
-        (self.fresh_bytes, largest.unwrap_or(0))
+        let largest = self.buffer.iter().map(|applied| memory_bytes(&applied.command)).max();
+        (self.buffered_bytes, largest.unwrap_or(0))
     }
 
     /// Commands in memory, and their bytes.
     #[cfg(test)]
     pub fn len(&self) -> (usize, usize) {
-        (self.fresh.len(), self.fresh_bytes)
+        (self.buffer.len(), self.buffered_bytes)
     }
 
     /// Frees unused memory.
     pub fn shrink(&mut self) {
-        self.fresh.shrink_to_fit();
+        self.buffer.shrink_to_fit();
     }
 
-    /// The entry at `index` is not for the application.
-    pub fn pass(&mut self, index: u64) {
-        if self.fresh_through + 1 == index {
-            self.fresh_through = index;
+    /// Advances past the entry at `index`, which is not for the application.
+    pub fn advance_past(&mut self, index: u64) {
+        if self.buffered_through + 1 == index {
+            self.buffered_through = index;
         }
     }
 
-    pub fn push(&mut self, applied: Applied) {
+    pub fn push(&mut self, applied: AppliedCommand) {
         let index = applied.index;
         // The application's durable state contains this entry already (rule D2).
-        if index <= self.handed {
+        if index <= self.delivered {
             return;
         }
-        let has_room = self.fresh_bytes < self.fresh_bytes_max || mutants::on(Mutant::UnboundedFresh);
-        if self.fresh_through + 1 == index && has_room {
-            self.fresh_bytes += weight(&applied.command);
-            self.fresh.push_back(applied);
-            self.fresh_through = index;
+        let has_room = self.buffered_bytes < self.buffered_bytes_max || mutants::on(Mutant::UnboundedFresh);
+        if self.buffered_through + 1 == index && has_room {
+            self.buffered_bytes += memory_bytes(&applied.command);
+            self.buffer.push_back(applied);
+            self.buffered_through = index;
         } else if let Some(token) = applied.token {
             self.tokens.insert(index, token);
         }
     }
 
-    pub fn hand_out(&mut self, state: &Replicated, log: &LogView, max_bytes: usize) -> Result<Option<HandOut>, Fault> {
+    pub fn next_step(
+        &mut self,
+        state: &ReplicatedState,
+        log: &LogView,
+        max_bytes: usize,
+    ) -> Result<Option<ApplicationStep>, Fault> {
         match self.restore {
-            Restore::No => {}
-            Restore::Later(_) => return Ok(None),
-            Restore::Now(name) => {
-                (self.restore, self.handed) = (Restore::No, name.index);
-                return Ok(Some(HandOut::Restore(name)));
+            PendingRestore::None => {}
+            PendingRestore::WhenDurable(_) => return Ok(None),
+            PendingRestore::Ready(name) => {
+                (self.restore, self.delivered) = (PendingRestore::None, name.index);
+                return Ok(Some(ApplicationStep::Restore(name)));
             }
         }
         let end = self.marker.as_ref().map_or(state.index, |marker| marker.index);
-        if self.handed >= end {
+        if self.delivered >= end {
             let mut marker = self.marker.take();
             if let Some(marker) = marker.as_mut().filter(|_| mutants::on(Mutant::SessionsLaterThanCapture)) {
                 marker.meta.sessions = state.sessions.clone();
             }
-            return Ok(marker.map(HandOut::Capture));
+            return Ok(marker.map(ApplicationStep::Capture));
         }
-        if self.fresh.is_empty() && self.fresh_through == self.handed {
-            return self.hand_out_from_log(state, log, end, max_bytes).map(HandOut::Apply).map(Some);
+        if self.buffer.is_empty() && self.buffered_through == self.delivered {
+            return self.batch_from_log(state, log, end, max_bytes).map(ApplicationStep::Apply).map(Some);
         }
         let mut batch = AppliedBatch { entries: Vec::new(), through: 0, bytes: 0 };
-        while batch.bytes < max_bytes && self.fresh.front().is_some_and(|next| next.index <= end) {
-            let Some(applied) = self.fresh.pop_front() else { break };
-            batch.bytes += weight(&applied.command);
+        while batch.bytes < max_bytes && self.buffer.front().is_some_and(|next| next.index <= end) {
+            let Some(applied) = self.buffer.pop_front() else { break };
+            batch.bytes += memory_bytes(&applied.command);
             batch.entries.push(applied);
         }
-        self.fresh_bytes -= batch.bytes;
-        batch.through = match (self.fresh.front(), batch.entries.last()) {
+        self.buffered_bytes -= batch.bytes;
+        batch.through = match (self.buffer.front(), batch.entries.last()) {
             (Some(next), Some(last)) if next.index <= end => last.index,
-            _ => self.fresh_through.min(end),
+            _ => self.buffered_through.min(end),
         };
-        self.handed = batch.through;
-        Ok(Some(HandOut::Apply(batch)))
+        self.delivered = batch.through;
+        Ok(Some(ApplicationStep::Apply(batch)))
     }
 
-    fn hand_out_from_log(
+    fn batch_from_log(
         &mut self,
-        state: &Replicated,
+        state: &ReplicatedState,
         log: &LogView,
         end: u64,
         max_bytes: usize,
     ) -> Result<AppliedBatch, Fault> {
-        let (entries, through) = state.read_again(log, self.handed, end, max_bytes as u64, |kind| self.takes(kind))?;
+        let (entries, through) =
+            state.read_applied(log, self.delivered, end, max_bytes as u64, |kind| self.accepts(kind))?;
         let mut batch = AppliedBatch { entries, through, bytes: 0 };
         for applied in &mut batch.entries {
             let token = self.tokens.remove(&applied.index);
             applied.token = token.filter(|_| !mutants::on(Mutant::LoseWaiters));
-            batch.bytes += weight(&applied.command);
+            batch.bytes += memory_bytes(&applied.command);
         }
-        self.handed = through;
-        self.fresh_through = through;
+        self.delivered = through;
+        self.buffered_through = through;
         Ok(batch)
     }
 
     /// Whether commands of this kind are for the application.
-    pub fn takes(&self, kind: CommandKind) -> bool {
-        kind.is_applications() || (self.takes_objects && matches!(kind, CommandKind::Object | CommandKind::Note))
+    pub fn accepts(&self, kind: CommandKind) -> bool {
+        kind.is_for_application() || (self.has_objects && matches!(kind, CommandKind::Object | CommandKind::Note))
     }
 }

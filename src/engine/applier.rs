@@ -1,4 +1,4 @@
-//! The engine's state machine. It applies entries to the [`Replicated`] state as soon as they are committed. The
+//! The engine's state machine. It applies entries to the [`ReplicatedState`] state as soon as they are committed. The
 //! application's state machine may lag behind: the entries that it has yet to apply are in its [`ApplicationQueue`]
 //! (rule C1).
 
@@ -6,16 +6,16 @@ use std::collections::BTreeSet;
 
 use raft::eraftpb::{ConfState, Entry};
 
-use super::application_queue::{ApplicationQueue, Marker};
+use super::application_queue::{ApplicationQueue, SnapshotMarker};
 use super::clients::{self, ClientSessions};
 use super::command::{Command, CommandKind, Header};
 use super::coordination::{ClaimAnswer, Coordination, CoordinationAction, CoordinationEvent, LogPosition};
 use super::group_table::{self, Group};
 use super::keys::Keys;
-use super::membership::{Membership, Plan};
-use super::replicated::Replicated;
+use super::membership::{ChangePlan, Membership};
+use super::replicated::ReplicatedState;
 use super::session::{Sessions, Verdict};
-use super::{Applied, Fault, GroupId, NodeId, Token, BOOTSTRAP};
+use super::{AppliedCommand, Fault, GroupId, NodeId, Token, BOOTSTRAP};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
@@ -34,52 +34,57 @@ pub struct Origin {
 pub struct Applier {
     own: Origin,
     /// The current state, except for voters and learners.
-    pub state: Replicated,
+    pub state: ReplicatedState,
     /// The entries that the application has yet to apply.
     pub queue: ApplicationQueue,
-    /// Bytes of all commands that this start has applied.
+    /// Bytes of all commands that were applied since the node started.
     pub applied_bytes: u64,
     /// The number of these commands.
     pub applied_commands: u64,
-    /// Commands that this start skipped: most were applied before, and the others were refused.
-    pub duplicates: u64,
+    /// The number of commands that were skipped since the node started: most were applied before, and the others were
+    /// refused.
+    pub skipped_commands: u64,
 }
 
 impl Applier {
     /// Begins after entry `index`, as the log does. `own` is this start of this node.
-    pub fn new(own: Origin, index: u64, fresh_bytes_max: usize, founded: Membership) -> Self {
+    pub fn new(own: Origin, index: u64, buffered_bytes_max: usize, initial_members: Membership) -> Self {
         Self {
             own,
-            state: Replicated { index, membership: founded, ..Default::default() },
-            queue: ApplicationQueue::new(index, fresh_bytes_max),
+            state: ReplicatedState { index, membership: initial_members, ..Default::default() },
+            queue: ApplicationQueue::new(index, buffered_bytes_max),
             ..Self::default()
         }
     }
 
     /// Continues from a snapshot on this node's disk. An application whose own durable state is newer, through index
-    /// `durable`, keeps it, and is handed only later entries (rule D2).
-    pub fn resume(&mut self, snapshot: Option<(SnapshotName, Replicated)>, durable: Option<u64>) -> Result<(), Fault> {
+    /// `durable`, keeps that state, and gets only later entries (rule D2).
+    pub fn resume(
+        &mut self,
+        snapshot: Option<(SnapshotName, ReplicatedState)>,
+        durable: Option<u64>,
+    ) -> Result<(), Fault> {
         let mut restored = BOOTSTRAP.0;
         if let Some((name, state)) = snapshot {
             self.replace_state(name.index, state)?;
-            self.queue.restore(name);
+            self.queue.start_from_snapshot(name);
             restored = name.index;
         }
         let durable = durable.filter(|durable| *durable >= restored && !mutants::on(Mutant::IgnoreDurable));
         if let Some(durable) = durable {
-            self.queue.keep(durable.max(self.state.index));
+            self.queue.resume_after(durable.max(self.state.index));
         }
         Ok(())
     }
 
-    /// Replaces the state by a snapshot of another node. Returns the calls whose entries the application is not handed,
+    /// Replaces the state by a snapshot of another node. Returns the calls whose entries the application never gets,
     /// because the snapshot contains them (rule S5).
-    pub fn install(&mut self, name: SnapshotName, state: Replicated) -> Result<Vec<Token>, Fault> {
+    pub fn install(&mut self, name: SnapshotName, state: ReplicatedState) -> Result<Vec<Token>, Fault> {
         self.replace_state(name.index, state)?;
         Ok(self.queue.install(name))
     }
 
-    fn replace_state(&mut self, index: u64, mut state: Replicated) -> Result<(), Fault> {
+    fn replace_state(&mut self, index: u64, mut state: ReplicatedState) -> Result<(), Fault> {
         let Origin { id, boot, nonce } = self.own;
         match state.sessions.start_of(id) {
             Some((found, _)) if found > boot => return Err(Fault::RolledBack { index, found, boot }),
@@ -101,12 +106,12 @@ impl Applier {
         if state.membership.members.is_empty() {
             state.membership = std::mem::take(&mut self.state.membership);
         }
-        self.state = Replicated { index, ..state };
+        self.state = ReplicatedState { index, ..state };
         Ok(())
     }
 
     /// Requests a snapshot of the current `state`. It is taken once the application has applied the same entries.
-    pub fn mark(&mut self, term: u64, mut state: Replicated) {
+    pub fn request_snapshot(&mut self, term: u64, mut state: ReplicatedState) {
         if mutants::on(Mutant::DropJointField) {
             state.conf_state.voters_outgoing.clear();
             state.conf_state.learners_next.clear();
@@ -114,23 +119,23 @@ impl Applier {
         if mutants::on(Mutant::SnapshotWithoutSkipped) {
             state.skipped.clear();
         }
-        self.queue.marker = Some(Marker { index: state.index, term, meta: Box::new(state) });
+        self.queue.marker = Some(SnapshotMarker { index: state.index, term, meta: Box::new(state) });
     }
 
     /// Entries through `index` were removed from the log.
-    pub fn compacted(&mut self, index: u64) {
-        let live = self.state.skipped.partition_point(|skipped| *skipped <= index);
-        self.state.skipped.drain(..live);
+    pub fn handle_compacted(&mut self, index: u64) {
+        let compacted_count = self.state.skipped.partition_point(|skipped| *skipped <= index);
+        self.state.skipped.drain(..compacted_count);
     }
 
     /// Carries out a command about locks and timers that [`Self::admit`] has accepted.
-    pub fn coordinate(
+    pub fn apply_coordination(
         &mut self,
         index: u64,
         command: &Command,
     ) -> Result<(ClaimAnswer, Vec<CoordinationEvent>), Fault> {
-        let unknown = Fault::Unknown { what: "a command about locks", index };
-        let action = CoordinationAction::decode(command.payload()).ok_or(unknown)?;
+        let undecodable = Fault::Unknown { what: "a command about locks", index };
+        let action = CoordinationAction::decode(command.payload()).ok_or(undecodable)?;
         let header = command.header();
         // A client owns its claims, whichever node has proposed them.
         let owner = header.client_header.map_or(header, |it| Header { origin: it.client, boot: 0, ..header });
@@ -138,11 +143,11 @@ impl Applier {
     }
 
     /// The current answer to a command about locks that was applied before; `None` for other commands.
-    pub fn answer_again(&self, command: &Command) -> Option<ClaimAnswer> {
+    pub fn answer_for_duplicate(&self, command: &Command) -> Option<ClaimAnswer> {
         let action = CoordinationAction::decode(command.payload())
-            .filter(|_| CommandKind::Coordination.is_of(command.as_bytes()))?;
+            .filter(|_| CommandKind::Coordination.is_kind_of(command.as_bytes()))?;
         let owner = command.client_header().map_or(self.own.id, |it| it.client);
-        Some(self.state.coordination.answer_again(owner, &action, self.state.timestamp_ns))
+        Some(self.state.coordination.answer_for_duplicate(owner, &action, self.state.timestamp_ns))
     }
 
     /// Carries out an accepted command about clients' sessions. Returns the id of a new session, otherwise 0.
@@ -159,7 +164,7 @@ impl Applier {
             }
             clients::SessionAction::Close { client } => {
                 self.state.clients.close(client);
-                (0, self.state.coordination.leave(position, client))
+                (0, self.state.coordination.release_all(position, client))
             }
         })
     }
@@ -189,9 +194,9 @@ impl Applier {
                 Some(group) => (group, groups.remove(group).then_some(group).into_iter().collect()),
                 None => (0, Vec::new()),
             },
-            group_table::TableAction::Settle(settled) => {
-                let news = settled.into_iter().filter(|(group, version)| groups.settle(*group, *version));
-                (0, news.map(|(group, _)| group).collect())
+            group_table::TableAction::FinishMoves(settled) => {
+                let changed = settled.into_iter().filter(|(group, version)| groups.finish_move(*group, *version));
+                (0, changed.map(|(group, _)| group).collect())
             }
             group_table::TableAction::Absent { node, is_absent } => {
                 match is_absent {
@@ -204,17 +209,17 @@ impl Applier {
     }
 
     /// Ends the claims and sessions that expire at the replicated time of the entry at `index`.
-    pub fn lapse(&mut self, index: u64) -> Vec<CoordinationEvent> {
+    pub fn expire(&mut self, index: u64) -> Vec<CoordinationEvent> {
         let mut events = match self.state.timestamp_ns < self.state.coordination.earliest_expiry_ns() {
             true => Vec::new(),
-            false => self.state.coordination.pass(self.position(index)),
+            false => self.state.coordination.advance_time(self.position(index)),
         };
         let ended = match self.state.timestamp_ns < self.state.clients.earliest_expiry_ns() {
             true => return events,
-            false => self.state.clients.lapse(self.state.timestamp_ns),
+            false => self.state.clients.expire(self.state.timestamp_ns),
         };
         for client in ended {
-            events.extend(self.state.coordination.leave(self.position(index), client));
+            events.extend(self.state.coordination.release_all(self.position(index), client));
         }
         events
     }
@@ -226,14 +231,14 @@ impl Applier {
     /// The entry at `index` has changed the members, by `plan` if there is one. `conf` has the new voters and learners.
     /// Commands of removed members are skipped from there on (rule S3).
     /// Returns the groups whose replicas move.
-    pub fn settle_members(&mut self, plan: Option<Plan>, conf: &ConfState, index: u64) -> Vec<GroupId> {
-        let gone = match plan {
-            Some(plan) => self.state.membership.take(plan, conf, index),
-            None => self.state.membership.settle(conf, index),
+    pub fn apply_membership(&mut self, plan: Option<ChangePlan>, conf: &ConfState, index: u64) -> Vec<GroupId> {
+        let removed = match plan {
+            Some(plan) => self.state.membership.apply_plan(plan, conf, index),
+            None => self.state.membership.apply_conf_state(conf, index),
         };
-        for gone in gone {
-            self.state.sessions.remove(gone);
-            self.state.groups.absent.remove(&gone);
+        for id in removed {
+            self.state.sessions.remove(id);
+            self.state.groups.absent.remove(&id);
         }
         match self.state.groups.is_empty() {
             true => Vec::new(),
@@ -241,9 +246,9 @@ impl Applier {
         }
     }
 
-    /// The entry at `index` is applied. It is not for the application.
-    pub fn pass(&mut self, index: u64) {
-        self.queue.pass(index);
+    /// Counts the entry at `index` as applied, without queuing it for the application.
+    pub fn advance_past(&mut self, index: u64) {
+        self.queue.advance_past(index);
         self.state.index = index;
     }
 
@@ -257,14 +262,14 @@ impl Applier {
         let command = Command::from_bytes(entry.data).map_err(|source| Fault::Entry { index, source })?;
         let header = command.header();
         let verdict = self.admit(index, &command)?;
-        if verdict == Verdict::Fresh && self.queue.takes(header.kind) {
+        if verdict == Verdict::Apply && self.queue.accepts(header.kind) {
             let token = waiter(&header);
-            self.queue.push(Applied { index, term, command, token });
+            self.queue.push(AppliedCommand { index, term, command, token });
             self.state.index = index;
             return Ok((header, verdict));
         }
-        self.pass(index);
-        if verdict != Verdict::Fresh {
+        self.advance_past(index);
+        if verdict != Verdict::Apply {
             self.state.skipped.push(index);
         } else if header.kind == CommandKind::Object {
             // Without the object, this replica would differ from the others.
@@ -280,39 +285,39 @@ impl Applier {
         self.applied_commands += 1;
         self.state.timestamp_ns = self.state.timestamp_ns.max(header.timestamp_ns);
         if header.kind == CommandKind::Note && header.number == 0 {
-            return Ok(Verdict::Fresh);
+            return Ok(Verdict::Apply);
         }
         let is_member = self.state.membership.members.contains_key(&header.origin);
         if !is_member && !mutants::on(Mutant::ApplyStrangersCommands) {
-            self.duplicates += 1;
+            self.skipped_commands += 1;
             return Ok(Verdict::Skip);
         }
         let mut verdict = self.state.sessions.admit(&header);
-        self.check_own(index, &header, verdict)?;
-        self.state.keys.lapse(self.state.timestamp_ns);
-        let key = command.key().filter(|_| verdict == Verdict::Fresh);
-        let is_used = key.is_some_and(|key| self.state.keys.knows(&key, self.state.timestamp_ns))
+        self.check_own_session(index, &header, verdict)?;
+        self.state.keys.expire(self.state.timestamp_ns);
+        let key = command.key().filter(|_| verdict == Verdict::Apply);
+        let is_used = key.is_some_and(|key| self.state.keys.contains(&key, self.state.timestamp_ns))
             && !mutants::on(Mutant::ForgetKeys);
         // Checked before the client's session counts the command as applied.
-        if key.is_some() && !is_used && self.state.keys.are_full() {
-            verdict = Verdict::Crowded;
+        if key.is_some() && !is_used && self.state.keys.is_full() {
+            verdict = Verdict::TooManyKeys;
         }
-        if let (Verdict::Fresh, Some(client)) = (verdict, header.client_header) {
+        if let (Verdict::Apply, Some(client)) = (verdict, header.client_header) {
             verdict = self.state.clients.admit(&client, self.state.timestamp_ns);
         }
-        if let (Verdict::Fresh, Some(key)) = (verdict, key) {
+        if let (Verdict::Apply, Some(key)) = (verdict, key) {
             match is_used {
                 true => verdict = Verdict::Repeated,
-                false => self.state.keys.remember(&key, self.state.timestamp_ns),
+                false => self.state.keys.insert(&key, self.state.timestamp_ns),
             }
         }
-        self.duplicates += u64::from(verdict != Verdict::Fresh);
+        self.skipped_commands += u64::from(verdict != Verdict::Apply);
         Ok(verdict)
     }
 
     /// Fails if another process with this node's id uses the node's session. Replicas would skip all commands
     /// of this process, and this process would mistake the other one's commands for its own (rule S2).
-    fn check_own(&self, index: u64, header: &Header, verdict: Verdict) -> Result<(), Fault> {
+    fn check_own_session(&self, index: u64, header: &Header, verdict: Verdict) -> Result<(), Fault> {
         let Origin { id, boot, nonce } = self.own;
         if header.origin != id || (header.boot, header.nonce) == (boot, nonce) {
             return Ok(());
@@ -320,7 +325,7 @@ impl Applier {
         if header.boot > boot {
             return Err(Fault::RolledBack { index, found: header.boot, boot });
         }
-        if header.boot == boot && verdict == Verdict::Fresh {
+        if header.boot == boot && verdict == Verdict::Apply {
             return Err(Fault::Copied { index });
         }
         Ok(())
@@ -329,8 +334,8 @@ impl Applier {
 
 /// The members on which a group's replicas can be placed: the voters that are not leaving the cluster.
 fn eligible(membership: &Membership, voters: &[NodeId]) -> BTreeSet<NodeId> {
-    let stays = |id: &&NodeId| membership.members.get(id).is_some_and(|member| member.leaves_since == 0);
-    voters.iter().filter(stays).copied().collect()
+    let is_staying = |id: &&NodeId| membership.members.get(id).is_some_and(|member| member.leaving_since == 0);
+    voters.iter().filter(is_staying).copied().collect()
 }
 
 #[cfg(test)]
@@ -339,7 +344,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::engine::application_queue::{weight, HandOut};
+    use crate::engine::application_queue::{memory_bytes, ApplicationStep};
     use crate::engine::command::Key;
     use crate::engine::keys::KEYS_MAX;
     use crate::engine::log_view::LogView;
@@ -348,7 +353,7 @@ mod tests {
     const OWN: Origin = Origin { id: 1, boot: 1, nonce: 0 };
 
     fn founded() -> Membership {
-        Membership::founded(&[1, 2, 3], &BTreeMap::new())
+        Membership::from_founders(&[1, 2, 3], &BTreeMap::new())
     }
 
     fn entry(index: u64, number: u64) -> Entry {
@@ -363,27 +368,27 @@ mod tests {
     }
 
     /// An applier and a log that hold `entries`, from index 2 on.
-    fn applied(entries: &[Entry], fresh_bytes_max: usize) -> (Applier, LogView) {
+    fn applier_with(entries: &[Entry], buffered_bytes_max: usize) -> (Applier, LogView) {
         let state = GroupState { truncated: (1, 1), last_index: 1, ..Default::default() };
         let mut log = LogView::new(1, state, ConfState::default(), Arc::clone(&memory::open().reader), usize::MAX);
         log.append(1, entries);
-        let mut applier = Applier::new(OWN, 1, fresh_bytes_max, founded());
+        let mut applier = Applier::new(OWN, 1, buffered_bytes_max, founded());
         for entry in entries {
             match entry.data.is_empty() {
-                true => applier.pass(entry.index),
+                true => applier.advance_past(entry.index),
                 false => drop(applier.apply(entry.clone(), |header| Some(header.number * 10)).unwrap()),
             }
         }
         (applier, log)
     }
 
-    fn hand_out(applier: &mut Applier, log: &LogView, max_bytes: usize) -> Result<Option<HandOut>, Fault> {
-        applier.queue.hand_out(&applier.state, log, max_bytes)
+    fn hand_out(applier: &mut Applier, log: &LogView, max_bytes: usize) -> Result<Option<ApplicationStep>, Fault> {
+        applier.queue.next_step(&applier.state, log, max_bytes)
     }
 
     fn drain(applier: &mut Applier, log: &LogView, max_bytes: usize) -> (Vec<(u64, Option<Token>)>, Vec<u64>) {
         let (mut seen, mut cursors) = (Vec::new(), Vec::new());
-        while let Some(HandOut::Apply(batch)) = hand_out(applier, log, max_bytes).unwrap() {
+        while let Some(ApplicationStep::Apply(batch)) = hand_out(applier, log, max_bytes).unwrap() {
             seen.extend(batch.entries.iter().map(|applied| (applied.index, applied.token)));
             cursors.push(batch.through);
         }
@@ -391,62 +396,62 @@ mod tests {
     }
 
     #[test]
-    fn c1_what_does_not_fit_is_read_again_with_the_same_verdicts_and_waiters() {
+    fn c1_commands_beyond_the_buffer_are_read_from_the_log_with_the_same_verdicts_and_waiters() {
         let entries = [noop(2), entry(3, 1), entry(4, 2), entry(5, 1), noop(6), entry(7, 3), entry(8, 2), noop(9)];
         let expected = vec![(3, Some(10)), (4, Some(20)), (7, Some(30))];
-        for fresh_bytes_max in [0, 1, 300, usize::MAX] {
+        for buffered_bytes_max in [0, 1, 300, usize::MAX] {
             for max_bytes in [1, 250, usize::MAX] {
-                let (mut applier, log) = applied(&entries, fresh_bytes_max);
+                let (mut applier, log) = applier_with(&entries, buffered_bytes_max);
                 let (seen, cursors) = drain(&mut applier, &log, max_bytes);
-                assert_eq!(seen, expected, "fresh {fresh_bytes_max}, batch {max_bytes}");
+                assert_eq!(seen, expected, "fresh {buffered_bytes_max}, batch {max_bytes}");
                 assert_eq!(cursors.last(), Some(&9));
                 assert!(cursors.is_sorted());
-                assert_eq!(applier.duplicates, 2);
+                assert_eq!(applier.skipped_commands, 2);
             }
         }
     }
 
     #[test]
     fn c1_a_new_application_gets_everything_again_and_takes_the_snapshot_that_is_due() {
-        let (mut applier, log) = applied(&[entry(2, 1), noop(3), entry(4, 2)], usize::MAX);
+        let (mut applier, log) = applier_with(&[entry(2, 1), noop(3), entry(4, 2)], usize::MAX);
         assert_eq!(drain(&mut applier, &log, usize::MAX).0, [(2, Some(10)), (4, Some(20))]);
-        applier.mark(2, applier.state.clone());
+        applier.request_snapshot(2, applier.state.clone());
         applier.queue.restart(1, None);
-        let Some(HandOut::Apply(batch)) = hand_out(&mut applier, &log, usize::MAX).unwrap() else {
+        let Some(ApplicationStep::Apply(batch)) = hand_out(&mut applier, &log, usize::MAX).unwrap() else {
             panic!("no entries")
         };
         assert_eq!(batch.entries.iter().map(|applied| applied.index).collect::<Vec<_>>(), [2, 4]);
         let due = hand_out(&mut applier, &log, usize::MAX).unwrap();
-        assert!(matches!(due, Some(HandOut::Capture(marker)) if marker.index == 4));
+        assert!(matches!(due, Some(ApplicationStep::Capture(marker)) if marker.index == 4));
         let arrived = SnapshotName { group: 1, index: 9, term: 2, bytes: 1, checksum: 0 };
         applier.queue.install(arrived);
         applier.queue.restart(1, None);
         assert!(hand_out(&mut applier, &log, usize::MAX).unwrap().is_none(), "it is not durable yet");
-        applier.queue.installed();
+        applier.queue.mark_snapshot_durable();
         let restored = hand_out(&mut applier, &log, usize::MAX).unwrap();
-        assert!(matches!(restored, Some(HandOut::Restore(name)) if name == arrived));
+        assert!(matches!(restored, Some(ApplicationStep::Restore(name)) if name == arrived));
     }
 
     #[test]
-    fn c1_what_waits_in_memory_for_the_application_is_bounded() {
+    fn c1_the_buffer_of_commands_for_the_application_is_bounded() {
         let entries = (2..=500).map(|index| entry(index, index)).collect::<Vec<_>>();
-        let one = weight(&Command::from_bytes(entries[0].data.clone()).unwrap());
-        let (mut applier, log) = applied(&entries, 10 * one);
+        let one = memory_bytes(&Command::from_bytes(entries[0].data.clone()).unwrap());
+        let (mut applier, log) = applier_with(&entries, 10 * one);
         assert_eq!(applier.queue.len(), (10, 10 * one));
         assert_eq!(drain(&mut applier, &log, 10 * one).0.len(), 499);
     }
 
     #[test]
-    fn c5_a_second_reading_skips_the_duplicates_too() {
-        let (applier, log) = applied(&[entry(2, 1), entry(3, 1), entry(4, 2)], usize::MAX);
-        let (again, through) = applier.state.read_again(&log, 1, 4, u64::MAX, |_| true).unwrap();
+    fn c5_reading_the_log_again_also_skips_duplicates() {
+        let (applier, log) = applier_with(&[entry(2, 1), entry(3, 1), entry(4, 2)], usize::MAX);
+        let (again, through) = applier.state.read_applied(&log, 1, 4, u64::MAX, |_| true).unwrap();
         assert_eq!(again.iter().map(|applied| applied.index).collect::<Vec<_>>(), [2, 4]);
         assert_eq!(through, 4);
-        assert_eq!(applier.state.read_again(&log, 4, 4, u64::MAX, |_| true).unwrap().1, 4);
+        assert_eq!(applier.state.read_applied(&log, 4, 4, u64::MAX, |_| true).unwrap().1, 4);
     }
 
-    /// A command of node `id`, with the number 1.
-    fn of(id: NodeId, boot: u64, nonce: u64, index: u64) -> Entry {
+    /// An entry with command number 1 of node `id`.
+    fn entry_of(id: NodeId, boot: u64, nonce: u64, index: u64) -> Entry {
         let mut command = Command::new(b"");
         command.set_origin(id, boot, 1);
         command.set_nonce(nonce);
@@ -454,13 +459,15 @@ mod tests {
     }
 
     #[test]
-    fn s2_a_start_that_finds_a_later_one_of_its_node_in_the_log_stops() {
+    fn s2_a_node_stops_at_a_command_from_a_later_boot_of_itself() {
         let own = Origin { id: 1, boot: 5, nonce: 50 };
         let mut applier = Applier::new(own, 1, 0, founded());
-        for (index, entry) in [of(1, 4, 40, 2), of(2, 9, 90, 3), of(1, 5, 50, 4)].into_iter().enumerate() {
+        for (index, entry) in
+            [entry_of(1, 4, 40, 2), entry_of(2, 9, 90, 3), entry_of(1, 5, 50, 4)].into_iter().enumerate()
+        {
             assert!(applier.apply(entry, |_| None).is_ok(), "{index}");
         }
-        let error = applier.apply(of(1, 6, 60, 5), |_| None).unwrap_err().to_string();
+        let error = applier.apply(entry_of(1, 6, 60, 5), |_| None).unwrap_err().to_string();
         assert!(error.contains("start 6") && error.contains("start 5") && error.contains("rolled back"), "{error}");
     }
 
@@ -468,19 +475,19 @@ mod tests {
     fn s2_of_two_processes_from_one_directory_the_one_whose_session_is_taken_stops() {
         let own = Origin { id: 1, boot: 5, nonce: 50 };
         let mut late = Applier::new(own, 1, 0, founded());
-        let error = late.apply(of(1, 5, 51, 2), |_| None).unwrap_err().to_string();
+        let error = late.apply(entry_of(1, 5, 51, 2), |_| None).unwrap_err().to_string();
         assert!(error.contains("entry 2") && error.contains("another process"), "{error}");
         let mut first = Applier::new(own, 1, 0, founded());
-        first.apply(of(1, 5, 50, 2), |_| None).unwrap();
+        first.apply(entry_of(1, 5, 50, 2), |_| None).unwrap();
         let no_call = |_: &Header| -> Option<Token> { panic!("the copy's command is applied") };
-        first.apply(of(1, 5, 51, 3), no_call).unwrap();
-        assert_eq!(first.duplicates, 1);
+        first.apply(entry_of(1, 5, 51, 3), no_call).unwrap();
+        assert_eq!(first.skipped_commands, 1);
     }
 
     /// Otherwise a caller that repeats an applied command would get the error that it was not applied.
     #[test]
     fn a_used_key_is_known_also_when_there_is_no_room_for_others() {
-        let named = |index, digest: u128| {
+        let keyed_entry = |index, digest: u128| {
             let body = [&digest.to_le_bytes(), u64::MAX.to_le_bytes().as_slice()].concat();
             let mut command = Command::of(CommandKind::Keyed, &body);
             command.set_origin(1, 1, index);
@@ -488,22 +495,22 @@ mod tests {
         };
         let mut applier = Applier::new(OWN, 1, 0, founded());
         for digest in 0..KEYS_MAX as u128 {
-            applier.state.keys.remember(&Key { digest, ttl_ns: u64::MAX }, 0);
+            applier.state.keys.insert(&Key { digest, ttl_ns: u64::MAX }, 0);
         }
         let mut verdict = |entry| applier.apply(entry, |_| None).unwrap().1;
-        assert_eq!(verdict(named(2, 5)), Verdict::Repeated);
-        assert_eq!(verdict(named(3, KEYS_MAX as u128)), Verdict::Crowded);
+        assert_eq!(verdict(keyed_entry(2, 5)), Verdict::Repeated);
+        assert_eq!(verdict(keyed_entry(3, KEYS_MAX as u128)), Verdict::TooManyKeys);
     }
 
     #[test]
-    fn time_never_runs_back_along_the_log() {
+    fn time_never_decreases_along_the_log() {
         let stamped = |index, number, stamp| {
             let mut command = Command::new(b"");
             command.set_origin(1, 1, number);
             command.set_time(stamp, 0);
             Entry { index, term: 2, data: command.into_bytes(), ..Default::default() }
         };
-        let (applier, _) = applied(&[stamped(2, 1, 500), stamped(3, 2, 400)], usize::MAX);
+        let (applier, _) = applier_with(&[stamped(2, 1, 500), stamped(3, 2, 400)], usize::MAX);
         assert_eq!(applier.state.timestamp_ns, 500);
     }
 

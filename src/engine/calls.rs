@@ -35,9 +35,9 @@ impl<T> Default for WaitingCalls<T> {
 }
 
 impl<T> WaitingCalls<T> {
-    pub fn push(&mut self, waiter: Waiter, what: T) {
+    pub fn push(&mut self, waiter: Waiter, event: T) {
         self.next_deadline_ns = self.next_deadline_ns.min(waiter.deadline_ns);
-        self.calls.push_back((waiter, what));
+        self.calls.push_back((waiter, event));
     }
 
     pub fn take_all(&mut self) -> VecDeque<(Waiter, T)> {
@@ -48,20 +48,20 @@ impl<T> WaitingCalls<T> {
         self.take_all().into_iter().map(|(waiter, _)| waiter.token).collect()
     }
 
-    /// Takes the calls whose event `has_come`.
-    pub fn take_where(&mut self, mut has_come: impl FnMut(&T) -> bool) -> Vec<Waiter> {
+    /// Removes and returns the calls whose event has occurred.
+    pub fn take_where(&mut self, mut has_occurred: impl FnMut(&T) -> bool) -> Vec<Waiter> {
         let mut taken = Vec::new();
-        self.calls.retain(|(waiter, what)| {
-            let is_over = has_come(what);
-            taken.extend(is_over.then_some(*waiter));
-            !is_over
+        self.calls.retain(|(waiter, event)| {
+            let is_finished = has_occurred(event);
+            taken.extend(is_finished.then_some(*waiter));
+            !is_finished
         });
         taken
     }
 
-    /// Drops the oldest calls, as long as their events have come.
-    pub fn pass(&mut self, has_come: impl Fn(&T) -> bool) {
-        while self.calls.front().is_some_and(|(_, what)| has_come(what)) {
+    /// Drops calls from the front of the list, up to the first one whose event has not occurred.
+    pub fn drop_finished(&mut self, has_occurred: impl Fn(&T) -> bool) {
+        while self.calls.front().is_some_and(|(_, event)| has_occurred(event)) {
             self.calls.pop_front();
         }
     }
@@ -71,23 +71,23 @@ impl<T> WaitingCalls<T> {
         self.calls.remove(at).map(|(waiter, _)| waiter)
     }
 
-    /// Takes the calls whose deadlines have passed.
-    pub fn expire(&mut self, now_ns: u64, mut ended: impl FnMut(Token, &T)) {
+    /// Removes the calls whose deadlines have passed, and passes each to `on_expired`.
+    pub fn expire(&mut self, now_ns: u64, mut on_expired: impl FnMut(Token, &T)) {
         if now_ns < self.next_deadline_ns {
             return;
         }
-        self.calls.retain(|(waiter, what)| {
-            let is_late = waiter.deadline_ns <= now_ns;
-            if is_late {
-                ended(waiter.token, what);
+        self.calls.retain(|(waiter, event)| {
+            let is_expired = waiter.deadline_ns <= now_ns;
+            if is_expired {
+                on_expired(waiter.token, event);
             }
-            !is_late
+            !is_expired
         });
         self.next_deadline_ns = self.calls.iter().map(|(waiter, _)| waiter.deadline_ns).min().unwrap_or(u64::MAX);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &T> {
-        self.calls.iter().map(|(_, what)| what)
+        self.calls.iter().map(|(_, event)| event)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -110,7 +110,7 @@ pub struct JointChange {
 
 /// Why calls wait, for the errors of those whose deadlines pass.
 #[derive(Debug, Default)]
-pub struct Obstacles {
+pub struct WaitReasons {
     /// Why there is no leader, or no connection to it.
     pub connection: Option<String>,
     /// The reason of the leader's last refusal.
@@ -135,7 +135,7 @@ pub struct Calls {
     pub application: WaitingCalls<u64>,
     /// Calls that wait for locks. Their callers check the deadlines.
     pub watches: Watches,
-    pub obstacles: Obstacles,
+    pub wait_reasons: WaitReasons,
 }
 
 impl Calls {
@@ -149,17 +149,17 @@ impl Calls {
 
     /// The moment at which the next deadline passes, in nanoseconds of boottime, or `u64::MAX`.
     pub fn next_deadline_ns(&self) -> u64 {
-        let numbered = self.proposals.next_deadline_ns().min(self.reads.next_deadline_ns());
-        let rare =
+        let proposals_and_reads = self.proposals.next_deadline_ns().min(self.reads.next_deadline_ns());
+        let others =
             self.snapshots.next_deadline_ns.min(self.transfers.next_deadline_ns).min(self.changes.next_deadline_ns);
-        numbered.min(rare).min(self.application.next_deadline_ns)
+        proposals_and_reads.min(others).min(self.application.next_deadline_ns)
     }
 
-    /// Whether more than `proposals` proposals, or any other calls, are pending. Transfers of leadership and waits for
-    /// locks do not count.
-    pub fn are_pending_beside(&self, proposals: usize) -> bool {
-        let rare = [self.snapshots.is_empty(), self.changes.is_empty(), self.application.is_empty()];
-        self.proposals.len() > proposals || !self.reads.is_empty() || rare.contains(&false)
+    /// Whether the number of pending proposals exceeds `proposals`, or a call of another kind is pending. Transfers of
+    /// leadership and waits for locks do not count.
+    pub fn has_pending_beyond(&self, proposals: usize) -> bool {
+        let others = [self.snapshots.is_empty(), self.changes.is_empty(), self.application.is_empty()];
+        self.proposals.len() > proposals || !self.reads.is_empty() || others.contains(&false)
     }
 
     /// Frees unused memory.

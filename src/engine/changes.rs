@@ -15,17 +15,17 @@ use super::NodeId;
 const HELD_MAX: usize = 64;
 
 #[derive(Debug)]
-pub struct Held {
+pub struct HeldChange {
     pub command: Command,
     /// Ticks since it arrived.
     ticks: u64,
     /// Set while the leader would not reach a majority after the change.
-    lost_majority: Option<MajorityOutOfReach>,
+    lost_majority: Option<UnreachableMajority>,
 }
 
 /// The leader does not reach a majority of the voters that there would be after a change.
 #[derive(Clone, Debug)]
-pub struct MajorityOutOfReach {
+pub struct UnreachableMajority {
     /// The number of current voters that the leader reaches.
     pub reached: usize,
     /// A sentence for the caller, with the numbers.
@@ -34,24 +34,24 @@ pub struct MajorityOutOfReach {
     since: u64,
 }
 
-impl MajorityOutOfReach {
+impl UnreachableMajority {
     pub fn new(reached: usize, reason: String) -> Self {
         Self { reached, reason, since: 0 }
     }
 }
 
-/// Replication to a learner in rounds: it has caught up when it has received, within an election timeout, all entries
-/// that the log had when the round began (Raft thesis 4.2.1).
+/// One round of replication to a learner. The learner has caught up when it has received, within an election timeout,
+/// all entries that the log had when the round began (Raft thesis 4.2.1).
 #[derive(Clone, Copy, Debug)]
-struct Round {
+struct CatchUpRound {
     target: u64,
     ticks: u64,
 }
 
 #[derive(Debug, Default)]
-pub struct Changes {
-    held: Vec<Held>,
-    rounds: BTreeMap<NodeId, Round>,
+pub struct HeldChanges {
+    held: Vec<HeldChange>,
+    rounds: BTreeMap<NodeId, CatchUpRound>,
     election_ticks: u64,
     /// For how many ticks this node has led while it is losing, or has lost, its vote.
     outgoing_ticks: u64,
@@ -59,55 +59,55 @@ pub struct Changes {
     joint_ticks: u64,
 }
 
-impl Changes {
+impl HeldChanges {
     pub fn new(election_ticks: usize) -> Self {
         Self { election_ticks: election_ticks as u64, ..Self::default() }
     }
 
     /// Holds a change. Returns false if there are too many.
     pub fn hold(&mut self, command: Command) -> bool {
-        let name = |command: &Command| {
+        let command_id = |command: &Command| {
             let header = command.header();
             (header.origin, header.boot, header.number)
         };
-        if let Some(held) = self.held.iter_mut().find(|held| name(&held.command) == name(&command)) {
+        if let Some(held) = self.held.iter_mut().find(|held| command_id(&held.command) == command_id(&command)) {
             held.command = command;
             return true;
         }
-        let room = self.held.len() < HELD_MAX;
-        if room {
-            self.held.push(Held { command, ticks: 0, lost_majority: None });
+        let has_room = self.held.len() < HELD_MAX;
+        if has_room {
+            self.held.push(HeldChange { command, ticks: 0, lost_majority: None });
         }
-        room
+        has_room
     }
 
-    pub fn held(&self) -> &[Held] {
+    pub fn held(&self) -> &[HeldChange] {
         &self.held
     }
 
-    /// Notes whether a majority would be out of reach after a change. Returns the reason, and whether this has lasted
-    /// for an election timeout. raft-rs forgets at each quorum check which peers were active, so the reason is that of
-    /// the moment at which most voters were reached.
-    pub fn note_lost_majority(
+    /// Records whether a majority would be unreachable after the held change at position `at`. If so, returns the
+    /// reason, and whether this has lasted for an election timeout. raft-rs forgets at each quorum check which peers
+    /// were active, so the reason describes the moment at which the leader reached the most voters.
+    pub fn record_lost_majority(
         &mut self,
         at: usize,
-        lost_majority: Option<MajorityOutOfReach>,
+        lost_majority: Option<UnreachableMajority>,
     ) -> Option<(String, bool)> {
         let held = self.held.get_mut(at)?;
         let (now, before) = (held.ticks, held.lost_majority.take());
         let since = before.as_ref().map_or(now, |before| before.since);
         let newest = lost_majority?;
-        let clearest = before.filter(|before| before.reached > newest.reached).unwrap_or(newest);
-        let reason = clearest.reason.clone();
-        held.lost_majority = Some(MajorityOutOfReach { since, ..clearest });
+        let most_reached = before.filter(|before| before.reached > newest.reached).unwrap_or(newest);
+        let reason = most_reached.reason.clone();
+        held.lost_majority = Some(UnreachableMajority { since, ..most_reached });
         Some((reason, now - since > self.election_ticks))
     }
 
-    pub fn done(&mut self, at: usize) {
+    pub fn remove(&mut self, at: usize) {
         self.held.remove(at);
     }
 
-    pub fn take_of(&mut self, origin: NodeId) -> Vec<Header> {
+    pub fn take_from_origin(&mut self, origin: NodeId) -> Vec<Header> {
         self.take(|_, header| header.origin == origin)
     }
 
@@ -117,15 +117,15 @@ impl Changes {
     }
 
     /// Whether voters that are being removed have had an election timeout to learn of the joint configuration.
-    pub fn is_joint_for_long(&self) -> bool {
+    pub fn is_joint_grace_over(&self) -> bool {
         self.joint_ticks > self.election_ticks
     }
 
     /// Takes out the changes of other nodes that have waited for two election timeouts, so that the leader can send
     /// their origins the reason.
     pub fn take_long_held(&mut self, me: NodeId) -> Vec<Header> {
-        let long = 2 * self.election_ticks;
-        self.take(|ticks, header| header.origin != me && ticks > long)
+        let max_ticks = 2 * self.election_ticks;
+        self.take(|ticks, header| header.origin != me && ticks > max_ticks)
     }
 
     fn take(&mut self, is_taken: impl Fn(u64, &Header) -> bool) -> Vec<Header> {
@@ -147,8 +147,9 @@ impl Changes {
         self.outgoing_ticks = if is_outgoing { self.outgoing_ticks + 1 } else { 0 };
     }
 
-    /// Whether `learner` has caught up with a log that ends at `last_index`. The first call starts a round.
-    pub fn has_caught_up(
+    /// Checks that `learner` has caught up with a log that ends at `last_index`; the error says why it has not. The
+    /// first call starts a round.
+    pub fn check_caught_up(
         &mut self,
         progress: &ProgressTracker,
         learner: NodeId,
@@ -159,25 +160,25 @@ impl Changes {
             self.rounds.remove(&learner);
             return Err(format!("node {learner} does not answer: is it running, and can the leader reach it?"));
         }
-        let behind = || {
+        let lag_reason = || {
             let matched = progress.matched;
             format!("node {learner} has not caught up: it has entries through {matched} of {last_index}")
         };
-        let round = self.rounds.entry(learner).or_insert(Round { target: last_index, ticks: 0 });
+        let round = self.rounds.entry(learner).or_insert(CatchUpRound { target: last_index, ticks: 0 });
         if progress.matched < round.target {
-            return Err(behind());
+            return Err(lag_reason());
         }
         if round.ticks <= self.election_ticks {
             return Ok(());
         }
-        *round = Round { target: last_index, ticks: 0 };
+        *round = CatchUpRound { target: last_index, ticks: 0 };
         match progress.matched == last_index {
             true => Ok(()),
-            false => Err(behind()),
+            false => Err(lag_reason()),
         }
     }
 
-    /// No change waits for `learner` any more.
+    /// Drops the catch-up round of `learner`, because no change waits for it any more.
     pub fn forget_round(&mut self, learner: NodeId) {
         self.rounds.remove(&learner);
     }
@@ -189,13 +190,13 @@ mod tests {
 
     #[test]
     fn a_dangerous_change_is_refused_with_the_most_voters_that_were_within_reach() {
-        let mut changes = Changes::new(3);
+        let mut changes = HeldChanges::new(3);
         assert!(changes.hold(Command::new(b"")));
         let lost_majority =
-            |reached: usize| Some(MajorityOutOfReach::new(reached, format!("{reached} voters are reachable")));
+            |reached: usize| Some(UnreachableMajority::new(reached, format!("{reached} voters are reachable")));
         let mut noted = Vec::new();
         for reached in [1, 2, 1, 1, 1] {
-            noted.extend(changes.note_lost_majority(0, lost_majority(reached)));
+            noted.extend(changes.record_lost_majority(0, lost_majority(reached)));
             changes.held[0].ticks += 1;
         }
         let reasons = noted.iter().map(|(reason, _)| reason.as_str()).collect::<Vec<_>>();
@@ -205,7 +206,7 @@ mod tests {
             noted.iter().map(|(_, is_lasting)| *is_lasting).collect::<Vec<_>>(),
             [false, false, false, false, true]
         );
-        assert_eq!(changes.note_lost_majority(0, None), None);
-        assert_eq!(changes.note_lost_majority(0, lost_majority(1)), Some((reasons[0].to_owned(), false)));
+        assert_eq!(changes.record_lost_majority(0, None), None);
+        assert_eq!(changes.record_lost_majority(0, lost_majority(1)), Some((reasons[0].to_owned(), false)));
     }
 }

@@ -113,7 +113,7 @@ struct ClientSession {
 }
 
 impl ClientSession {
-    fn ends_ns(&self) -> u64 {
+    fn expires_at_ns(&self) -> u64 {
         self.renewed_ns.saturating_add(self.ttl_ns)
     }
 }
@@ -124,8 +124,8 @@ impl ClientSessions {
         if self.sessions.len() >= CLIENTS_MAX {
             return None;
         }
-        let client = ClientSession { session: Session::of_client(1, Vec::new())?, ttl_ns, renewed_ns: now_ns };
-        self.earliest_expiry_ns = self.earliest_expiry_ns().min(client.ends_ns());
+        let client = ClientSession { session: Session::from_bitmap(1, Vec::new())?, ttl_ns, renewed_ns: now_ns };
+        self.earliest_expiry_ns = self.earliest_expiry_ns().min(client.expires_at_ns());
         self.sessions.insert(CLIENT_BIT | token, client);
         Some(CLIENT_BIT | token)
     }
@@ -147,12 +147,12 @@ impl ClientSessions {
     /// Decides whether a client's command takes effect, and remembers it. Renews the session.
     pub fn admit(&mut self, header: &ClientHeader, now_ns: u64) -> Verdict {
         let Some(client) = self.sessions.get_mut(&header.client) else {
-            return if mutants::on(Mutant::ApplyForEndedClients) { Verdict::Fresh } else { Verdict::Ended };
+            return if mutants::on(Mutant::ApplyForEndedClients) { Verdict::Apply } else { Verdict::SessionEnded };
         };
         client.renewed_ns = now_ns;
-        match client.session.take(header.number, header.floor) {
-            Verdict::Fresh => Verdict::Fresh,
-            _ if mutants::on(Mutant::ApplySecondCopies) => Verdict::Fresh,
+        match client.session.admit(header.number, header.floor) {
+            Verdict::Apply => Verdict::Apply,
+            _ if mutants::on(Mutant::ApplySecondCopies) => Verdict::Apply,
             _ => Verdict::Repeated,
         }
     }
@@ -166,15 +166,15 @@ impl ClientSessions {
     }
 
     /// Ends the sessions that have expired at `now_ns`, and returns them.
-    pub fn lapse(&mut self, now_ns: u64) -> Vec<NodeId> {
+    pub fn expire(&mut self, now_ns: u64) -> Vec<NodeId> {
         if now_ns < self.earliest_expiry_ns() || mutants::on(Mutant::ClientsNeverLapse) {
             return Vec::new();
         }
-        let late = self.sessions.iter().filter(|(_, client)| client.ends_ns() <= now_ns);
-        let late = late.map(|(id, _)| *id).collect::<Vec<_>>();
-        late.iter().for_each(|client| drop(self.sessions.remove(client)));
-        self.earliest_expiry_ns = self.sessions.values().map(ClientSession::ends_ns).min().unwrap_or(u64::MAX);
-        late
+        let expired = self.sessions.iter().filter(|(_, client)| client.expires_at_ns() <= now_ns);
+        let expired = expired.map(|(id, _)| *id).collect::<Vec<_>>();
+        expired.iter().for_each(|client| drop(self.sessions.remove(client)));
+        self.earliest_expiry_ns = self.sessions.values().map(ClientSession::expires_at_ns).min().unwrap_or(u64::MAX);
+        expired
     }
 
     /// The lowest command number for which `client` may still have no outcome; `None` if its session has ended.
@@ -183,7 +183,7 @@ impl ClientSessions {
     }
 
     /// Each session, and the replicated time of its last command or renewal.
-    pub fn renewed(&self) -> impl Iterator<Item = (NodeId, u64)> + '_ {
+    pub fn renewal_times(&self) -> impl Iterator<Item = (NodeId, u64)> + '_ {
         self.sessions.iter().map(|(id, client)| (*id, client.renewed_ns))
     }
 
@@ -198,7 +198,7 @@ impl ClientSessions {
     }
 
     /// Encodes the sessions for a snapshot.
-    pub fn stored(&self) -> Vec<StoredClient> {
+    pub fn to_stored(&self) -> Vec<StoredClient> {
         let stored = self.sessions.iter().map(|(id, client)| {
             let ClientSession { session, ttl_ns, renewed_ns } = client;
             let (floor, applied) = (session.floor(), session.words());
@@ -207,25 +207,25 @@ impl ClientSessions {
         stored.collect()
     }
 
-    /// Decodes [`Self::stored`]; `None` if it is invalid.
+    /// Decodes [`Self::to_stored`]; `None` if it is invalid.
     pub fn from_stored(stored: Vec<StoredClient>) -> Option<Self> {
         let mut sessions = BTreeMap::new();
         for StoredClient { id, ttl_ns, renewed_ns, floor, applied } in stored {
-            let client = ClientSession { session: Session::of_client(floor, applied)?, ttl_ns, renewed_ns };
+            let client = ClientSession { session: Session::from_bitmap(floor, applied)?, ttl_ns, renewed_ns };
             if id & CLIENT_BIT == 0 || sessions.insert(id, client).is_some() {
                 return None;
             }
         }
-        let earliest_expiry_ns = sessions.values().map(ClientSession::ends_ns).min().unwrap_or(u64::MAX);
+        let earliest_expiry_ns = sessions.values().map(ClientSession::expires_at_ns).min().unwrap_or(u64::MAX);
         Some(Self { sessions, earliest_expiry_ns })
     }
 
     /// A digest of all sessions.
     #[cfg(feature = "sim")]
     pub fn digest(&self) -> u64 {
-        use super::core::fold;
-        self.stored().iter().fold(0, |digest, client| {
-            client.encode_to_vec().into_iter().fold(digest, |digest, byte| fold(digest, u64::from(byte)))
+        use super::core::mix_digest;
+        self.to_stored().iter().fold(0, |digest, client| {
+            client.encode_to_vec().into_iter().fold(digest, |digest, byte| mix_digest(digest, u64::from(byte)))
         })
     }
 }
@@ -234,7 +234,7 @@ impl ClientSessions {
 mod tests {
     use super::*;
 
-    fn nth(client: NodeId, number: u64, floor: u64) -> ClientHeader {
+    fn client_header(client: NodeId, number: u64, floor: u64) -> ClientHeader {
         ClientHeader { client, number, floor }
     }
 
@@ -243,38 +243,38 @@ mod tests {
         let mut clients = ClientSessions::default();
         let client = clients.open(7, 100, 0).unwrap();
         assert_eq!(client, CLIENT_BIT | 7);
-        assert_eq!(clients.admit(&nth(client, 1, 1), 1), Verdict::Fresh);
-        assert_eq!(clients.admit(&nth(client, 1, 1), 2), Verdict::Repeated);
-        assert_eq!(clients.admit(&nth(client, 3, 2), 3), Verdict::Fresh, "in any order");
-        assert_eq!(clients.admit(&nth(client, 1, 2), 4), Verdict::Repeated, "below the floor");
+        assert_eq!(clients.admit(&client_header(client, 1, 1), 1), Verdict::Apply);
+        assert_eq!(clients.admit(&client_header(client, 1, 1), 2), Verdict::Repeated);
+        assert_eq!(clients.admit(&client_header(client, 3, 2), 3), Verdict::Apply, "in any order");
+        assert_eq!(clients.admit(&client_header(client, 1, 2), 4), Verdict::Repeated, "below the floor");
         assert_eq!(clients.floor(client), Some(2));
-        assert_eq!(clients.admit(&nth(client + 1, 1, 1), 4), Verdict::Ended);
+        assert_eq!(clients.admit(&client_header(client + 1, 1, 1), 4), Verdict::SessionEnded);
     }
 
     #[test]
     fn a_session_ends_when_its_client_is_away_for_its_time_to_live() {
         let mut clients = ClientSessions::default();
-        assert_eq!((clients.earliest_expiry_ns(), clients.lapse(u64::MAX - 1)), (u64::MAX, vec![]));
+        assert_eq!((clients.earliest_expiry_ns(), clients.expire(u64::MAX - 1)), (u64::MAX, vec![]));
         let [one, other, third] =
             [(1, 100), (2, 50), (3, 50)].map(|(token, ttl)| clients.open(token, ttl, 10).unwrap());
         assert_eq!(clients.earliest_expiry_ns(), 60);
         clients.renew(&[other, 99], 40);
-        assert_eq!(clients.admit(&nth(one, 1, 1), 55), Verdict::Fresh);
-        assert!(clients.lapse(59).is_empty());
-        assert_eq!(clients.lapse(60), vec![third]);
+        assert_eq!(clients.admit(&client_header(one, 1, 1), 55), Verdict::Apply);
+        assert!(clients.expire(59).is_empty());
+        assert_eq!(clients.expire(60), vec![third]);
         assert_eq!(clients.earliest_expiry_ns(), 90);
-        assert_eq!(clients.lapse(90), vec![other]);
+        assert_eq!(clients.expire(90), vec![other]);
         assert!(clients.close(one) && !clients.close(one) && clients.is_empty());
     }
 
     #[test]
-    fn sessions_survive_the_round_trip_and_what_cannot_be_is_refused() {
+    fn sessions_survive_the_round_trip_and_invalid_ones_are_refused() {
         let mut clients = ClientSessions::default();
         let client = clients.open(7, 100, 5).unwrap();
         for number in [1, 2, 70, 200] {
-            clients.admit(&nth(client, number, 2), 9);
+            clients.admit(&client_header(client, number, 2), 9);
         }
-        let stored = clients.stored();
+        let stored = clients.to_stored();
         assert_eq!(ClientSessions::from_stored(stored.clone()), Some(clients));
         assert_eq!(ClientSessions::from_stored([stored.clone(), stored.clone()].concat()), None, "twice");
         let of_a_node = StoredClient { id: 7, ..stored[0].clone() };

@@ -71,13 +71,13 @@ pub enum CommandKind {
 
 impl CommandKind {
     /// Whether it is for the application's state machine.
-    pub fn is_applications(self) -> bool {
+    pub fn is_for_application(self) -> bool {
         matches!(self, Self::Application | Self::Keyed)
     }
 
     /// Whether `max_entry_bytes` limits commands of this kind. The node's own commands can be longer: for example, a
     /// single command renews the sessions of all its clients.
-    pub fn is_limited(self) -> bool {
+    pub fn has_size_limit(self) -> bool {
         matches!(self, Self::Application | Self::Keyed | Self::Object | Self::Note)
     }
 
@@ -87,12 +87,12 @@ impl CommandKind {
     }
 
     /// Whether it concerns only the engine's replicated state. Membership changes do not: they also concern raft-rs.
-    pub fn is_engines(self) -> bool {
+    pub fn is_for_engine(self) -> bool {
         matches!(self, Self::Coordination | Self::Client | Self::Group)
     }
 
     /// Whether an encoded command is of this kind.
-    pub fn is_of(self, bytes: &[u8]) -> bool {
+    pub fn is_kind_of(self, bytes: &[u8]) -> bool {
         bytes.get(1) == Some(&(self as u8))
     }
 
@@ -191,8 +191,12 @@ impl Command {
     }
 
     /// As [`Self::of`], with the extension block of a client's command.
-    pub fn of_client(of: ClientHeader, kind: CommandKind, payload: &[u8]) -> Self {
-        Self::with_extension([of.client, of.number, of.floor].map(u64::to_le_bytes).as_flattened(), kind, payload)
+    pub fn for_client(header: ClientHeader, kind: CommandKind, payload: &[u8]) -> Self {
+        Self::with_extension(
+            [header.client, header.number, header.floor].map(u64::to_le_bytes).as_flattened(),
+            kind,
+            payload,
+        )
     }
 
     // Inlined, so that a command without an extension block does not pay for copying an empty one.
@@ -215,7 +219,7 @@ impl Command {
 
     /// Whether it changes the members.
     pub fn is_membership(&self) -> bool {
-        CommandKind::Membership.is_of(&self.0)
+        CommandKind::Membership.is_kind_of(&self.0)
     }
 
     /// Checks that `bytes` hold a command of a known format.
@@ -227,7 +231,7 @@ impl Command {
     /// The payload that the application has proposed.
     pub fn payload(&self) -> &[u8] {
         let body = self.body();
-        match CommandKind::Keyed.is_of(&self.0) {
+        match CommandKind::Keyed.is_kind_of(&self.0) {
             true => body.get(KEY_LEN..).unwrap_or_default(),
             false => body,
         }
@@ -235,7 +239,8 @@ impl Command {
 
     /// Whether its payload is longer than `max_entry_bytes`, and that limit applies to its kind.
     pub fn exceeds(&self, max_entry_bytes: u64) -> bool {
-        self.payload().len() as u64 > max_entry_bytes && CommandKind::of(&self.0).is_some_and(CommandKind::is_limited)
+        self.payload().len() as u64 > max_entry_bytes
+            && CommandKind::of(&self.0).is_some_and(CommandKind::has_size_limit)
     }
 
     /// The key, if any, and the payload: the bytes that were passed to [`Self::of`].
@@ -246,15 +251,15 @@ impl Command {
 
     /// Its key, if it has one.
     pub fn key(&self) -> Option<Key> {
-        let block = CommandKind::Keyed.is_of(&self.0).then(|| self.body().first_chunk::<KEY_LEN>()).flatten()?;
-        let digest = u128::from(word(block, 0)) | u128::from(word(block, 8)) << 64;
-        Some(Key { digest, ttl_ns: word(block, 16) })
+        let block = CommandKind::Keyed.is_kind_of(&self.0).then(|| self.body().first_chunk::<KEY_LEN>()).flatten()?;
+        let digest = u128::from(read_u64(block, 0)) | u128::from(read_u64(block, 8)) << 64;
+        Some(Key { digest, ttl_ns: read_u64(block, 16) })
     }
 
     /// The decoded header.
     #[inline]
     pub fn header(&self) -> Header {
-        // Decoding fails only if `of` or `of_client` got a `Keyed` body that is shorter than a key.
+        // Decoding fails only if `of` or `for_client` got a `Keyed` body that is shorter than a key.
         decode(&self.0).unwrap_or_default()
     }
 
@@ -270,28 +275,28 @@ impl Command {
 
     /// Sets the origin, its boot number, and the command's number (rule S1).
     pub fn set_origin(&mut self, origin: NodeId, boot: u64, number: u64) {
-        self.put(8, origin);
-        self.put(16, boot);
-        self.put(24, number);
+        self.write_u64(8, origin);
+        self.write_u64(16, boot);
+        self.write_u64(24, number);
     }
 
     /// Sets the nonce of the origin's start (rule S2).
     pub fn set_nonce(&mut self, nonce: u64) {
-        self.put(56, nonce);
+        self.write_u64(56, nonce);
     }
 
     /// Sets the floor: the lowest number among the origin's pending commands (rule S1).
     pub fn set_floor(&mut self, floor: u64) {
-        self.put(32, floor);
+        self.write_u64(32, floor);
     }
 
     /// Sets replicated time and the leader's wall clock.
     pub fn set_time(&mut self, timestamp_ns: u64, wall_ns: u64) {
-        self.put(40, timestamp_ns);
-        self.put(48, wall_ns);
+        self.write_u64(40, timestamp_ns);
+        self.write_u64(48, wall_ns);
     }
 
-    fn put(&mut self, at: usize, value: u64) {
+    fn write_u64(&mut self, at: usize, value: u64) {
         self.0[at..at + 8].copy_from_slice(&value.to_le_bytes());
     }
 }
@@ -299,10 +304,10 @@ impl Command {
 /// The client's part of an encoded command's header, if a node proposed it for a client.
 fn client_header(bytes: &[u8]) -> Option<ClientHeader> {
     let block = bytes.get(HEADER_LEN..HEADER_LEN + CLIENT_HEADER_LEN).filter(|_| bytes[4] != 0)?;
-    Some(ClientHeader { client: word(block, 0), number: word(block, 8), floor: word(block, 16) })
+    Some(ClientHeader { client: read_u64(block, 0), number: read_u64(block, 8), floor: read_u64(block, 16) })
 }
 
-fn word(bytes: &[u8], at: usize) -> u64 {
+fn read_u64(bytes: &[u8], at: usize) -> u64 {
     let mut word = [0; 8];
     word.copy_from_slice(&bytes[at..at + 8]);
     u64::from_le_bytes(word)
@@ -312,7 +317,7 @@ fn word(bytes: &[u8], at: usize) -> u64 {
 #[inline]
 pub fn decode(bytes: &[u8]) -> Result<Header, CommandError> {
     let kind = check(bytes)?;
-    let get = |at| word(bytes, at);
+    let get = |at| read_u64(bytes, at);
     Ok(Header {
         kind,
         origin: get(8),
@@ -335,15 +340,15 @@ fn check(bytes: &[u8]) -> Result<CommandKind, CommandError> {
         return Err(CommandError::Version { found: bytes[0] });
     }
     let kind = CommandKind::of(bytes).ok_or(CommandError::Field { field: "kind", found: u64::from(bytes[1]) })?;
-    let extra = u32::from_le_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]) as usize;
+    let extension_len = u32::from_le_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]) as usize;
     if bytes[2] != 0 || bytes[3] != 0 {
         let found = u64::from(u16::from_le_bytes([bytes[2], bytes[3]]));
         return Err(CommandError::Field { field: "flags", found });
     }
-    if extra != 0 && (extra != CLIENT_HEADER_LEN || bytes.len() < HEADER_LEN + CLIENT_HEADER_LEN) {
-        return Err(CommandError::Field { field: "extension length", found: extra as u64 });
+    if extension_len != 0 && (extension_len != CLIENT_HEADER_LEN || bytes.len() < HEADER_LEN + CLIENT_HEADER_LEN) {
+        return Err(CommandError::Field { field: "extension length", found: extension_len as u64 });
     }
-    if kind == CommandKind::Keyed && bytes.len() < HEADER_LEN + extra + KEY_LEN {
+    if kind == CommandKind::Keyed && bytes.len() < HEADER_LEN + extension_len + KEY_LEN {
         return Err(CommandError::Field { field: "length", found: bytes.len() as u64 });
     }
     Ok(kind)
@@ -382,7 +387,7 @@ mod tests {
     #[test]
     fn commands_for_clients_are_marked() {
         let client_header = ClientHeader { client: 5, number: 6, floor: 4 };
-        let mut command = Command::of_client(client_header, CommandKind::Object, b"payload");
+        let mut command = Command::for_client(client_header, CommandKind::Object, b"payload");
         command.set_origin(3, 7, 11);
         let read = Command::from_bytes(command.into_bytes()).unwrap();
         let header = read.header();
@@ -393,13 +398,13 @@ mod tests {
     }
 
     #[test]
-    fn a_key_stands_in_front_of_the_payload_and_is_no_part_of_it() {
+    fn a_key_precedes_the_payload_and_is_not_part_of_it() {
         let mut body = 7u128.to_le_bytes().to_vec();
         body.extend(9u64.to_le_bytes());
         body.extend(b"payload");
         let client_header = ClientHeader { client: 5, number: 6, floor: 4 };
         for command in
-            [Command::of(CommandKind::Keyed, &body), Command::of_client(client_header, CommandKind::Keyed, &body)]
+            [Command::of(CommandKind::Keyed, &body), Command::for_client(client_header, CommandKind::Keyed, &body)]
         {
             let read = Command::from_bytes(command.into_bytes()).unwrap();
             assert_eq!((read.payload(), read.body()), (b"payload".as_slice(), body.as_slice()));
@@ -412,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_build_wrote_is_refused_with_the_reason() {
+    fn a_command_of_a_newer_build_is_refused_with_the_reason() {
         let good = Command::new(b"x").into_bytes();
         for (at, field) in [(1, "kind"), (2, "flags"), (3, "flags"), (4, "extension length"), (7, "extension length")] {
             let mut bytes = good.clone();

@@ -21,7 +21,7 @@ pub struct CommitBroadcast {
     id: NodeId,
     /// The commit index that was sent last.
     sent: u64,
-    /// The range of entries after `sent` that contains commands of other nodes.
+    /// The range of entries after `sent` that contains commands which other nodes have forwarded.
     forwarded: Option<RangeInclusive<u64>>,
     due_ns: u64,
 }
@@ -32,8 +32,8 @@ impl CommitBroadcast {
         Self { id, sent: INVALID_INDEX, forwarded: None, due_ns: u64::MAX }
     }
 
-    /// Entries were sent to all peers, with the commit index.
-    pub fn appended(&mut self, raw: &RawNode<LogView>) {
+    /// Records that the leader has sent entries, and with them the commit index, to all peers.
+    pub fn record_broadcast(&mut self, raw: &RawNode<LogView>) {
         let log = &raw.raft.raft_log;
         self.sent = log.committed;
         self.due_ns = u64::MAX;
@@ -42,18 +42,18 @@ impl CommitBroadcast {
         }
     }
 
-    pub fn appended_for_others(&mut self, entries: RangeInclusive<u64>) {
+    pub fn record_forwarded(&mut self, entries: RangeInclusive<u64>) {
         let first = self.forwarded.as_ref().map_or(*entries.start(), |before| *before.start());
         self.forwarded = Some(first..=*entries.end());
     }
 
-    /// Makes the next [`Self::work`] send the commit index, because followers wait for it.
+    /// Makes the next [`Self::send_if_due`] send the commit index, because followers wait for it.
     pub fn expedite(&mut self) {
         self.due_ns = 0;
     }
 
     /// Sends the commit index if it is due.
-    pub fn work(&mut self, raw: &mut RawNode<LogView>, now: Now) {
+    pub fn send_if_due(&mut self, raw: &mut RawNode<LogView>, now: Now) {
         let (raft, log) = (&raw.raft, &raw.raft.raft_log);
         let is_alone = raft.prs().iter().all(|(id, _)| *id == self.id);
         if raft.state != StateRole::Leader || log.committed <= self.sent || is_alone {
@@ -64,11 +64,11 @@ impl CommitBroadcast {
         let is_awaited = self.forwarded.as_ref().is_some_and(|forwarded| *forwarded.start() <= log.committed);
         if is_awaited || now.boottime_ns >= self.due_ns {
             raw.raft.bcast_append();
-            self.appended(raw);
+            self.record_broadcast(raw);
         }
     }
 
-    /// When [`Self::work`] has something to do, or `u64::MAX`.
+    /// When [`Self::send_if_due`] has something to do, or `u64::MAX`.
     pub fn due_ns(&self) -> u64 {
         self.due_ns
     }

@@ -1,9 +1,10 @@
 //! Locks, elections and timers in the replicated state (rules L1, L2, M4). Each has a *name*. The *ticks* of a timer
 //! are the times at which it is due.
 //!
-//! A *claim* is a request to hold a name. Claims wait in the order of the log, and the first one holds the name as soon
-//! as there is room for another holder. A claim belongs to one start of a node, or to a client. It expires if its owner
-//! does not renew it for its time to live, in replicated time: at the same entry on every replica.
+//! A *claim* is a request to hold a name. A claim *holds* once it is granted, and *waits* until then. Claims wait in
+//! the order of the log, and the first one holds the name as soon as there is room for another holder. A claim belongs
+//! to one start of a node, or to a client. It expires if its owner does not renew it for its time to live, in
+//! replicated time: at the same entry on every replica.
 //!
 //! Each holder has a fencing token, which is higher than those of all earlier holders. Holders that get a name at the
 //! same entry share a token. The protected resource should refuse lower ones: the process of a former holder may be
@@ -24,13 +25,14 @@ use crate::mutants::{self, Mutant};
 /// Id of a claim. Its owner chooses it, and uses each only once.
 pub type ClaimId = u64;
 
-/// A token has the index of an entry in these lower bits, and the number of recoveries of the cluster above them (rule
-/// M4). So it also grows if an index is used again after a recovery, and it fits a signed 64-bit column.
+/// The number of low bits of a fencing token that contain an entry's index. The higher bits count the recoveries of the
+/// cluster (rule M4). So a token also grows if an index is used again after a recovery, and it fits a signed 64-bit
+/// column.
 const INDEX_BITS: u32 = 48;
 
 /// How long an idle cluster may keep a timer's last tick after the tick has expired. With this delay, the leader
 /// appends one entry to drop many ticks, not one for each.
-const FORGETS_LATE_NS: u64 = 60_000_000_000;
+const TICK_CLEANUP_DELAY_NS: u64 = 60_000_000_000;
 
 /// A command about locks and timers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +43,7 @@ pub enum CoordinationAction {
         claim: ClaimId,
         /// The name of the lock.
         name: String,
-        /// The claim holds if there are fewer holders than this.
+        /// The claim is granted only while the name has fewer holders than this.
         permits: u32,
         /// Time to live without a renewal.
         ttl_ns: u64,
@@ -98,7 +100,7 @@ pub enum ClaimAnswer {
     /// The claim waits.
     Waits,
     /// The claim has ended, or does not hold.
-    Lapsed,
+    NotHeld,
     /// The holders of the name.
     Holders(Vec<Holder>),
     /// A client's new session ([`super::clients`]); 0 if there are too many.
@@ -166,7 +168,7 @@ pub enum CoordinationEvent {
     /// A claim holds.
     Holds(Holder),
     /// A claim has ended.
-    Gone(NodeId, ClaimId),
+    Ended(NodeId, ClaimId),
     /// The holders of a name have changed.
     Holders(String),
 }
@@ -174,25 +176,25 @@ pub enum CoordinationEvent {
 /// All names and claims.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coordination {
-    names: BTreeMap<String, Name>,
+    names: BTreeMap<String, NameState>,
     owners: BTreeMap<NodeId, Owner>,
     /// Owners by the replicated time at which the next of their claims expires.
-    lapsing: BTreeSet<(u64, NodeId)>,
+    owners_by_expiry: BTreeSet<(u64, NodeId)>,
     /// Names without claims by the replicated time at which their tick is dropped.
-    fading: BTreeSet<(u64, String)>,
+    unused_names_by_expiry: BTreeSet<(u64, String)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Name {
+struct NameState {
     holders: Vec<Holder>,
     /// Claims that wait, by the index of their entry.
-    line: BTreeMap<u64, WaitingClaim>,
+    wait_queue: BTreeMap<u64, WaitingClaim>,
     tick: Option<Tick>,
     /// How long its tick is remembered after the last claim. 0 means for ever. Replicas of an older build keep it for
     /// ever, but the next tick of the name is later than any before, so all replicas agree again from there on.
     keep_ns: u64,
     /// Replicated time at which the name is dropped; 0 while it has claims, or if it is kept for ever.
-    fades_ns: u64,
+    expires_at_ns: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,7 +212,7 @@ struct Owner {
     renewed_ns: u64,
     claims: BTreeMap<ClaimId, Claim>,
     /// Claims by their time to live.
-    ttls: BTreeMap<u64, BTreeSet<ClaimId>>,
+    claims_by_ttl: BTreeMap<u64, BTreeSet<ClaimId>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -228,20 +230,20 @@ struct Claim {
 
 impl Owner {
     fn new(boot: u64, renewed_ns: u64) -> Self {
-        Self { boot, renewed_ns, claims: BTreeMap::new(), ttls: BTreeMap::new() }
+        Self { boot, renewed_ns, claims: BTreeMap::new(), claims_by_ttl: BTreeMap::new() }
     }
 
     fn insert(&mut self, id: ClaimId, claim: Claim) {
-        self.ttls.entry(claim.ttl_ns).or_default().insert(id);
+        self.claims_by_ttl.entry(claim.ttl_ns).or_default().insert(id);
         self.claims.insert(id, claim);
     }
 
     fn remove(&mut self, id: ClaimId) -> Option<Claim> {
         let claim = self.claims.remove(&id)?;
-        if let Some(alike) = self.ttls.get_mut(&claim.ttl_ns) {
-            alike.remove(&id);
-            if alike.is_empty() {
-                self.ttls.remove(&claim.ttl_ns);
+        if let Some(same_ttl) = self.claims_by_ttl.get_mut(&claim.ttl_ns) {
+            same_ttl.remove(&id);
+            if same_ttl.is_empty() {
+                self.claims_by_ttl.remove(&claim.ttl_ns);
             }
         }
         Some(claim)
@@ -249,13 +251,13 @@ impl Owner {
 
     /// Replicated time at which the next of the owner's claims expires.
     fn lapses_ns(&self) -> u64 {
-        self.ttls.first_key_value().map_or(u64::MAX, |(ttl_ns, _)| self.renewed_ns.saturating_add(*ttl_ns))
+        self.claims_by_ttl.first_key_value().map_or(u64::MAX, |(ttl_ns, _)| self.renewed_ns.saturating_add(*ttl_ns))
     }
 }
 
 /// The changes that one entry makes.
 #[derive(Default)]
-struct Changes {
+struct EntryChanges {
     /// Names that may have room for another holder.
     touched: BTreeSet<String>,
     events: Vec<CoordinationEvent>,
@@ -269,8 +271,8 @@ impl Coordination {
         header: &Header,
         action: CoordinationAction,
     ) -> (ClaimAnswer, Vec<CoordinationEvent>) {
-        let mut changes = Changes::default();
-        self.lapse(position, &mut changes);
+        let mut changes = EntryChanges::default();
+        self.expire(position, &mut changes);
         let owner = header.origin;
         // The node's former start has ended: otherwise this one could not have locked the data directory.
         if self.owners.get(&owner).is_some_and(|known| known.boot < header.boot) {
@@ -280,49 +282,49 @@ impl Coordination {
             CoordinationAction::Acquire { claim, .. } => Some(*claim),
             _ => None,
         };
-        let answer = self.act(position, header, action, &mut changes);
-        self.move_up(position, &mut changes);
-        // A new claim may hold at once: `move_up` has decided that.
-        (acquired.map_or(answer, |claim| self.answer_now(owner, claim)), changes.events)
+        let answer = self.apply_action(position, header, action, &mut changes);
+        self.grant_waiting(position, &mut changes);
+        // A new claim may hold at once: `grant_waiting` has decided that.
+        (acquired.map_or(answer, |claim| self.claim_state(owner, claim)), changes.events)
     }
 
-    /// Replicated time advances to that of `position`.
-    pub fn pass(&mut self, position: LogPosition) -> Vec<CoordinationEvent> {
-        let mut changes = Changes::default();
-        self.lapse(position, &mut changes);
-        self.move_up(position, &mut changes);
+    /// Advances replicated time to that of `position`: ends expired claims, and grants waiting ones.
+    pub fn advance_time(&mut self, position: LogPosition) -> Vec<CoordinationEvent> {
+        let mut changes = EntryChanges::default();
+        self.expire(position, &mut changes);
+        self.grant_waiting(position, &mut changes);
         changes.events
     }
 
     /// Ends all claims of `owner`: a client whose session has ended, or a node whose process has exited.
-    pub fn leave(&mut self, position: LogPosition, owner: NodeId) -> Vec<CoordinationEvent> {
-        let mut changes = Changes::default();
+    pub fn release_all(&mut self, position: LogPosition, owner: NodeId) -> Vec<CoordinationEvent> {
+        let mut changes = EntryChanges::default();
         // Expired claims end first, so that none of them becomes a holder with this entry's token (rule M4).
-        self.lapse(position, &mut changes);
+        self.expire(position, &mut changes);
         self.remove_all(owner, u64::MAX, &mut changes);
-        self.move_up(position, &mut changes);
+        self.grant_waiting(position, &mut changes);
         changes.events
     }
 
     /// Replicated time at which the next claim expires, or `u64::MAX`.
-    pub fn lapses_ns(&self) -> u64 {
-        self.lapsing.first().map_or(u64::MAX, |(at_ns, _)| *at_ns)
+    pub fn next_claim_expiry_ns(&self) -> u64 {
+        self.owners_by_expiry.first().map_or(u64::MAX, |(at_ns, _)| *at_ns)
     }
 
     /// Replicated time by which a tick must be dropped, or `u64::MAX`.
-    pub fn forgets_by_ns(&self) -> u64 {
-        self.fading.first().map_or(u64::MAX, |(at_ns, _)| at_ns.saturating_add(FORGETS_LATE_NS))
+    pub fn tick_cleanup_deadline_ns(&self) -> u64 {
+        self.unused_names_by_expiry.first().map_or(u64::MAX, |(at_ns, _)| at_ns.saturating_add(TICK_CLEANUP_DELAY_NS))
     }
 
-    /// Replicated time at which [`Self::pass`] has something to do, or `u64::MAX`.
+    /// Replicated time at which [`Self::advance_time`] has something to do, or `u64::MAX`.
     pub fn earliest_expiry_ns(&self) -> u64 {
-        self.fading.first().map_or(u64::MAX, |(at_ns, _)| *at_ns).min(self.lapses_ns())
+        self.unused_names_by_expiry.first().map_or(u64::MAX, |(at_ns, _)| *at_ns).min(self.next_claim_expiry_ns())
     }
 
     /// The state of this claim.
-    pub fn answer_now(&self, owner: NodeId, claim: ClaimId) -> ClaimAnswer {
+    pub fn claim_state(&self, owner: NodeId, claim: ClaimId) -> ClaimAnswer {
         let Some(known) = self.owners.get(&owner).and_then(|owner| owner.claims.get(&claim)) else {
-            return ClaimAnswer::Lapsed;
+            return ClaimAnswer::NotHeld;
         };
         let mut holders = self.holders(&known.name).iter();
         let held = holders.find(|holder| (holder.owner, holder.claim) == (owner, claim));
@@ -330,11 +332,11 @@ impl Coordination {
     }
 
     /// The answer to an `action` that was applied before, in case the first answer was lost.
-    pub fn answer_again(&self, owner: NodeId, action: &CoordinationAction, now_ns: u64) -> ClaimAnswer {
+    pub fn answer_for_duplicate(&self, owner: NodeId, action: &CoordinationAction, now_ns: u64) -> ClaimAnswer {
         match *action {
-            CoordinationAction::Acquire { claim, .. } => self.answer_now(owner, claim),
+            CoordinationAction::Acquire { claim, .. } => self.claim_state(owner, claim),
             CoordinationAction::Tick { claim, at_ns, .. } => {
-                let ClaimAnswer::Holds(token) = self.answer_now(owner, claim) else { return ClaimAnswer::Lapsed };
+                let ClaimAnswer::Holds(token) = self.claim_state(owner, claim) else { return ClaimAnswer::NotHeld };
                 let name = self.owners.get(&owner).and_then(|owner| owner.claims.get(&claim)).map(|claim| &claim.name);
                 let tick = name.and_then(|name| self.names.get(name)?.tick).unwrap_or_default();
                 // Only the holder claims ticks. So if the tick's token is higher than the holder's, this holder has
@@ -352,19 +354,19 @@ impl Coordination {
         self.names.get(name).map_or(&[], |name| &name.holders)
     }
 
-    /// Holders in the order of names, `most` at most; with a `name` only those of that name.
-    pub fn held(&self, most: usize, name: Option<&str>) -> Vec<HeldClaim> {
-        let from_to =
+    /// Up to `limit` holders, sorted by name. If `name` is given, only the holders of that name.
+    pub fn list_held(&self, limit: usize, name: Option<&str>) -> Vec<HeldClaim> {
+        let name_range =
             name.map_or((Bound::Unbounded, Bound::Unbounded), |name| (Bound::Included(name), Bound::Included(name)));
         let holders = self
             .names
-            .range::<str, _>(from_to)
+            .range::<str, _>(name_range)
             .flat_map(|(key, name)| name.holders.iter().map(move |holder| (key, name, holder)));
-        let held = holders.take(most).map(|(key, name, holder)| {
+        let held = holders.take(limit).map(|(key, name, holder)| {
             let claim = self.claim_of(holder);
             let since_ns = claim.map_or(0, |claim| claim.held_since_ns);
             let note = claim.map_or_else(String::new, |claim| claim.note.clone());
-            HeldClaim { name: key.clone(), holder: *holder, since_ns, waiting: name.line.len(), note }
+            HeldClaim { name: key.clone(), holder: *holder, since_ns, waiting: name.wait_queue.len(), note }
         });
         held.collect()
     }
@@ -378,13 +380,13 @@ impl Coordination {
         self.claim_of(holder).map_or(0, |claim| claim.ttl_ns)
     }
 
-    /// The boot number of the start of `owner` that has claims.
+    /// The boot number under which `owner` made its claims; `None` if it has no claims.
     pub fn boot_of(&self, owner: NodeId) -> Option<u64> {
         self.owners.get(&owner).map(|owner| owner.boot)
     }
 
     /// Number of claims of `owner`.
-    pub fn claims_of(&self, owner: NodeId) -> usize {
+    pub fn claim_count(&self, owner: NodeId) -> usize {
         self.owners.get(&owner).map_or(0, |owner| owner.claims.len())
     }
 
@@ -393,19 +395,19 @@ impl Coordination {
         self.names.is_empty()
     }
 
-    fn act(
+    fn apply_action(
         &mut self,
         position: LogPosition,
         header: &Header,
         action: CoordinationAction,
-        changes: &mut Changes,
+        changes: &mut EntryChanges,
     ) -> ClaimAnswer {
         let (owner, now_ns) = (header.origin, position.timestamp_ns);
         match action {
             CoordinationAction::Acquire { claim, name, permits, ttl_ns, note } => {
                 self.owners.entry(owner).or_insert_with(|| Owner::new(header.boot, now_ns));
                 let new = Claim { name: name.clone(), since: position.index, permits, ttl_ns, held_since_ns: 0, note };
-                let is_new = self.change(owner, |claimant| {
+                let is_new = self.update_owner(owner, |claimant| {
                     claimant.renewed_ns = now_ns;
                     let is_new = !claimant.claims.contains_key(&claim);
                     if is_new {
@@ -414,7 +416,7 @@ impl Coordination {
                     is_new
                 });
                 if is_new == Some(true) {
-                    let line = &mut self.names.entry(name.clone()).or_default().line;
+                    let line = &mut self.names.entry(name.clone()).or_default().wait_queue;
                     line.insert(position.index, WaitingClaim { owner, claim, permits });
                     changes.touched.insert(name);
                 }
@@ -425,11 +427,11 @@ impl Coordination {
                 ClaimAnswer::Done
             }
             CoordinationAction::Renew => {
-                self.change(owner, |owner| owner.renewed_ns = now_ns);
+                self.update_owner(owner, |owner| owner.renewed_ns = now_ns);
                 ClaimAnswer::Done
             }
             CoordinationAction::Tick { claim, at_ns, is_replicated, is_done, keep_ns } => {
-                let Some(name) = self.name_under(owner, claim) else { return ClaimAnswer::Lapsed };
+                let Some(name) = self.name_held_by(owner, claim) else { return ClaimAnswer::NotHeld };
                 name.keep_ns = keep_ns;
                 let last = name.tick.get_or_insert_default();
                 let is_due = !is_replicated || at_ns <= now_ns;
@@ -440,7 +442,7 @@ impl Coordination {
                 ClaimAnswer::Tick { tick: *last, now_ns, is_claimed }
             }
             CoordinationAction::FinishTick { claim, at_ns } => {
-                let last = self.name_under(owner, claim).map(|name| name.tick.get_or_insert_default());
+                let last = self.name_held_by(owner, claim).map(|name| name.tick.get_or_insert_default());
                 if let Some(tick) = last.filter(|tick| tick.at_ns == at_ns) {
                     tick.is_done = true;
                 }
@@ -449,26 +451,27 @@ impl Coordination {
         }
     }
 
-    /// Changes `owner`, and updates `lapsing`. An owner without claims is dropped.
-    fn change<T>(&mut self, owner: NodeId, change: impl FnOnce(&mut Owner) -> T) -> Option<T> {
+    /// Calls `change` on the record of `owner`, and updates the index of expiry times. An owner without claims is
+    /// dropped.
+    fn update_owner<T>(&mut self, owner: NodeId, change: impl FnOnce(&mut Owner) -> T) -> Option<T> {
         let known = self.owners.get_mut(&owner)?;
         let before_ns = known.lapses_ns();
         let changed = change(known);
-        let lapses_ns = known.lapses_ns();
+        let after_ns = known.lapses_ns();
         if known.claims.is_empty() {
             self.owners.remove(&owner);
         }
-        if lapses_ns != before_ns {
-            self.lapsing.remove(&(before_ns, owner));
-            if lapses_ns < u64::MAX {
-                self.lapsing.insert((lapses_ns, owner));
+        if after_ns != before_ns {
+            self.owners_by_expiry.remove(&(before_ns, owner));
+            if after_ns < u64::MAX {
+                self.owners_by_expiry.insert((after_ns, owner));
             }
         }
         Some(changed)
     }
 
     /// The name that this claim holds.
-    fn name_under(&mut self, owner: NodeId, claim: ClaimId) -> Option<&mut Name> {
+    fn name_held_by(&mut self, owner: NodeId, claim: ClaimId) -> Option<&mut NameState> {
         let name = &self.owners.get(&owner)?.claims.get(&claim)?.name;
         let name = self.names.get_mut(name)?;
         let holds = name.holders.iter().any(|holder| (holder.owner, holder.claim) == (owner, claim));
@@ -476,50 +479,54 @@ impl Coordination {
     }
 
     /// Ends expired claims, and drops old ticks.
-    fn lapse(&mut self, position: LogPosition, changes: &mut Changes) {
+    fn expire(&mut self, position: LogPosition, changes: &mut EntryChanges) {
         let now_ns = position.timestamp_ns;
-        while self.fading.first().is_some_and(|(at_ns, _)| *at_ns <= now_ns) {
-            if let Some((_, name)) = self.fading.pop_first() {
+        while self.unused_names_by_expiry.first().is_some_and(|(at_ns, _)| *at_ns <= now_ns) {
+            if let Some((_, name)) = self.unused_names_by_expiry.pop_first() {
                 self.names.remove(&name);
             }
         }
-        if now_ns < self.lapses_ns() || mutants::on(Mutant::ClaimsNeverLapse) {
+        if now_ns < self.next_claim_expiry_ns() || mutants::on(Mutant::ClaimsNeverLapse) {
             return;
         }
-        let late = self.lapsing.range(..=(now_ns, NodeId::MAX)).map(|(_, owner)| *owner).collect::<Vec<_>>();
-        for owner in late {
+        let expired =
+            self.owners_by_expiry.range(..=(now_ns, NodeId::MAX)).map(|(_, owner)| *owner).collect::<Vec<_>>();
+        for owner in expired {
             let renewed_ns = self.owners.get(&owner).map_or(now_ns, |owner| owner.renewed_ns);
             self.remove_all(owner, now_ns - renewed_ns, changes);
         }
     }
 
     /// Ends the claims of `owner` with a time to live of at most `ttl_ns`.
-    fn remove_all(&mut self, owner: NodeId, ttl_ns: u64, changes: &mut Changes) {
-        let ttls = self.owners.get(&owner).into_iter().flat_map(|owner| owner.ttls.range(..=ttl_ns));
-        let mut claims = ttls.flat_map(|(_, alike)| alike).copied().collect::<Vec<_>>();
+    fn remove_all(&mut self, owner: NodeId, ttl_ns: u64, changes: &mut EntryChanges) {
+        let claims_by_ttl = self.owners.get(&owner).into_iter().flat_map(|owner| owner.claims_by_ttl.range(..=ttl_ns));
+        let mut claims = claims_by_ttl.flat_map(|(_, same_ttl)| same_ttl).copied().collect::<Vec<_>>();
         claims.sort_unstable();
         claims.into_iter().for_each(|claim| self.remove(owner, claim, changes));
     }
 
-    fn remove(&mut self, owner: NodeId, claim: ClaimId, changes: &mut Changes) {
-        let Some(Some(Claim { name, since, .. })) = self.change(owner, |owner| owner.remove(claim)) else { return };
+    fn remove(&mut self, owner: NodeId, claim: ClaimId, changes: &mut EntryChanges) {
+        let Some(Some(Claim { name, since, .. })) = self.update_owner(owner, |owner| owner.remove(claim)) else {
+            return;
+        };
         if let Some(named) = self.names.get_mut(&name) {
-            if named.line.remove(&since).is_none() {
+            if named.wait_queue.remove(&since).is_none() {
                 named.holders.retain(|holder| (holder.owner, holder.claim) != (owner, claim));
                 changes.events.push(CoordinationEvent::Holders(name.clone()));
             }
         }
-        changes.events.push(CoordinationEvent::Gone(owner, claim));
+        changes.events.push(CoordinationEvent::Ended(owner, claim));
         changes.touched.insert(name);
     }
 
-    /// Lets the first waiting claims hold their names where there is room. This runs after expired and released claims
-    /// have ended, so that none of them gets the token of the holder that follows it (rule M4).
-    fn move_up(&mut self, position: LogPosition, changes: &mut Changes) {
+    /// Grants the first waiting claims of each touched name, as far as the name has free permits. This runs after
+    /// expired and released claims have ended, so that none of them gets the token of the holder that follows it (rule
+    /// M4).
+    fn grant_waiting(&mut self, position: LogPosition, changes: &mut EntryChanges) {
         for key in std::mem::take(&mut changes.touched) {
             let Some(name) = self.names.get_mut(&key) else { continue };
-            let mut has_moved = false;
-            while let Some(first) = name.line.first_entry() {
+            let mut has_granted = false;
+            while let Some(first) = name.wait_queue.first_entry() {
                 let WaitingClaim { owner, claim, permits } = *first.get();
                 if name.holders.len() >= permits as usize && !mutants::on(Mutant::HoldTogether) {
                     break;
@@ -531,18 +538,18 @@ impl Coordination {
                     claim.held_since_ns = position.timestamp_ns;
                 }
                 changes.events.push(CoordinationEvent::Holds(holder));
-                has_moved = true;
+                has_granted = true;
             }
-            if name.fades_ns > 0 {
-                self.fading.remove(&(std::mem::take(&mut name.fades_ns), key.clone()));
+            if name.expires_at_ns > 0 {
+                self.unused_names_by_expiry.remove(&(std::mem::take(&mut name.expires_at_ns), key.clone()));
             }
             if name.holders.is_empty() && name.tick.is_none() {
                 self.names.remove(&key);
             } else if name.holders.is_empty() && name.keep_ns > 0 {
-                name.fades_ns = position.timestamp_ns.saturating_add(name.keep_ns);
-                self.fading.insert((name.fades_ns, key.clone()));
+                name.expires_at_ns = position.timestamp_ns.saturating_add(name.keep_ns);
+                self.unused_names_by_expiry.insert((name.expires_at_ns, key.clone()));
             }
-            if has_moved {
+            if has_granted {
                 changes.events.push(CoordinationEvent::Holders(key));
             }
         }

@@ -22,29 +22,29 @@ use raft::{RawNode, StateRole};
 
 use self::elections::Elections;
 use self::rest::Rest;
-use super::admission::{self, Refused};
-use super::application_queue::HandOut;
+use super::admission::{self, DropReason};
+use super::application_queue::ApplicationStep;
 use super::applier::{Applier, Origin};
 use super::calls::{Calls, Waiter};
 use super::command::{Command, CommandKind};
 use super::leader_state::LeaderState;
 use super::log_view::LogView;
-use super::persist::{Persist, PersistQueue};
+use super::persist::{PersistQueue, PersistRequest};
 use super::snapshots::Snapshots;
 use super::time::Now;
 use super::transfer::Transfers;
-use super::{Applied, CallEnd, Effect, Fault, GroupId, NodeId, BOOTSTRAP};
+use super::{AppliedCommand, CallEnd, Effect, Fault, GroupId, NodeId, BOOTSTRAP};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
 
 #[cfg(feature = "sim")]
-pub(super) use self::inspect::fold;
+pub(super) use self::inspect::mix_digest;
 #[cfg(feature = "sim")]
-pub use self::inspect::{Cursors, Follower, Sizes};
-pub use self::opening::{preferred_leader, EngineSettings, Opening};
-pub use self::rest::lets_rest;
-pub use self::status::{EngineStatus, PeerProgress, Volume};
+pub use self::inspect::{EngineProgress, EngineSizes, FollowerIndexes};
+pub use self::opening::{preferred_leader, EngineSettings, InitialState};
+pub use self::rest::lets_leader_rest;
+pub use self::status::{EngineStatus, PeerProgress, ReplicaUsage};
 
 /// The most bytes of committed entries in one Ready, and in one poll. A starting node replays its log in such steps, so
 /// that the application works on one while the engine applies the next.
@@ -58,23 +58,23 @@ const READIES_PER_POLL: usize = 64;
 struct Writes {
     pub queue: PersistQueue,
     /// Number of the last Ready with a new term or vote.
-    pub term: Option<u64>,
+    pub term_ready: Option<u64>,
     /// Number of the last Ready that has changed the members.
-    pub members: Option<u64>,
+    pub members_ready: Option<u64>,
     /// Number of the Ready that installs a snapshot. Until it is durable, raft-rs must not count the snapshot as
     /// applied.
-    pub snapshot: Option<u64>,
+    pub snapshot_ready: Option<u64>,
     /// The commit index on disk is outdated. raft-rs allows that, but it makes a restart slower.
-    pub is_commit_behind: bool,
+    pub is_commit_unsaved: bool,
     /// The commit index on disk at the start, until the engine has applied the log that far.
     pub replays_until: Option<u64>,
 }
 
-/// What the node has reported of the peers.
+/// The state of the peers, as the node has reported it to this engine.
 #[derive(Debug, Default)]
 struct Peers {
     /// The connected peers.
-    pub routes: BTreeSet<NodeId>,
+    pub connected: BTreeSet<NodeId>,
     /// The longest command that each peer accepts as the leader, if it has reported that.
     pub entry_limits: BTreeMap<NodeId, u64>,
     /// Commands that peers have forwarded since the last poll.
@@ -98,7 +98,7 @@ pub struct Engine {
     calls: Calls,
     elections: Elections,
     /// Exists only while this node leads.
-    leading: Option<Box<LeaderState>>,
+    leader_state: Option<Box<LeaderState>>,
     transfers: Transfers,
     snapshots: Snapshots,
     writes: Writes,
@@ -112,15 +112,15 @@ impl Engine {
     /// Does the work that is due. Returns its effects, to be run in order.
     pub fn poll(&mut self, now: Now) -> Result<Vec<Effect>, Fault> {
         self.expire(now);
-        self.succeed_ended_leader(now);
+        self.campaign_early_if_due(now);
         self.has_more = true;
-        let enough = self.applier.applied_bytes + APPLIED_BYTES_PER_POLL;
+        let applied_bytes_limit = self.applier.applied_bytes + APPLIED_BYTES_PER_POLL;
         for _ in 0..READIES_PER_POLL {
             if let Some((number, messages)) = self.writes.queue.pop_durable() {
                 self.raw.on_persist_ready(number);
                 self.raw.mut_store().cache.mark_durable(number);
-                self.effects.extend(messages.into_iter().map(send));
-                self.writes.term.take_if(|ready| *ready <= number);
+                self.effects.extend(messages.into_iter().map(send_effect));
+                self.writes.term_ready.take_if(|ready| *ready <= number);
                 self.finish_install(number);
                 self.publish_members(number);
             }
@@ -129,20 +129,20 @@ impl Engine {
             let ended = self.calls.proposals.take_ended().into_iter();
             self.effects.extend(ended.map(|(token, failure)| Effect::Ended(token, CallEnd::Failed(failure))));
             self.start_read_round();
-            if let Some(leading) = &mut self.leading {
-                leading.broadcast.work(&mut self.raw, now);
+            if let Some(leading) = &mut self.leader_state {
+                leading.broadcast.send_if_due(&mut self.raw, now);
             }
             if !self.raw.has_ready() {
                 self.has_more = false;
                 break;
             }
             self.take_ready()?;
-            if self.applier.applied_bytes >= enough {
+            if self.applier.applied_bytes >= applied_bytes_limit {
                 break;
             }
         }
         self.finish_replay();
-        self.mark_snapshot();
+        self.request_snapshot_if_due();
         self.publish_leadership();
         if let Some(error) = self.take_read_failure() {
             return Err(error.into());
@@ -160,7 +160,7 @@ impl Engine {
         self.applier.state.index
     }
 
-    /// The persist thread has written every Ready up to this one.
+    /// Records that the persist thread has written every Ready up to this number.
     pub fn handle_persisted(&mut self, number: u64) {
         self.writes.queue.mark_durable(number);
     }
@@ -177,8 +177,9 @@ impl Engine {
         // The commit index of a change of the members is fsynced before its outcome is published. After a crash that
         // lost this index, the node would again need the votes of removed members, and might never be elected.
         // Likewise for the table of groups, before the node deletes a group's log (rule G5).
-        let needs_commit = |entry: &Entry| members::is_change(entry) || CommandKind::Group.is_of(&entry.data);
-        let must_sync = ready.must_sync() || committed.iter().any(needs_commit);
+        let needs_durable_commit =
+            |entry: &Entry| members::is_membership_entry(entry) || CommandKind::Group.is_kind_of(&entry.data);
+        let must_sync = ready.must_sync() || committed.iter().any(needs_durable_commit);
         let snapshot = (!ready.snapshot().is_empty()).then(|| ready.snapshot().get_metadata());
         let installed = snapshot.map(|metadata| (metadata.index, metadata.term));
         let (name, changed_groups) = installed.map(|log_id| self.install(number, log_id)).transpose()?.unzip();
@@ -186,15 +187,15 @@ impl Engine {
         if let Some(hard_state) = ready.hs() {
             let before = &log.hard_state;
             if hard_state.term != before.term || hard_state.vote != before.vote {
-                self.writes.term = Some(number);
+                self.writes.term_ready = Some(number);
             }
             log.hard_state = hard_state.clone();
-            self.writes.is_commit_behind = true;
+            self.writes.is_commit_unsaved = true;
         }
         // A leader may send entries before they are durable on its own disk (Raft thesis 10.2.1), but nothing before
         // its new term and vote are. A sole voter becomes leader in the Ready that contains these, and sends entries to
         // its learners. Without the wait, it could lead the same term again after a power loss.
-        if self.writes.term.is_some() && !mutants::on(Mutant::SpeakBeforeTermIsDurable) {
+        if self.writes.term_ready.is_some() && !mutants::on(Mutant::SpeakBeforeTermIsDurable) {
             messages.append(&mut persisted_messages);
             std::mem::swap(&mut messages, &mut persisted_messages);
         }
@@ -211,13 +212,13 @@ impl Engine {
         };
         for message in &messages {
             if let Some(metadata) = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref()) {
-                self.snapshots.catch_up.sent(message.to, metadata.index);
+                self.snapshots.catch_up.record_sent(message.to, metadata.index);
             }
         }
-        self.effects.extend(messages.into_iter().map(send));
+        self.effects.extend(messages.into_iter().map(send_effect));
         self.writes.queue.push(number, must_sync, persisted_messages);
         if must_sync {
-            self.writes.is_commit_behind = false;
+            self.writes.is_commit_unsaved = false;
             let mut hard_state = hard_state;
             if let Some(hard_state) =
                 hard_state.as_mut().filter(|_| installed.is_some() && mutants::on(Mutant::LoseVoteAtInstall))
@@ -225,19 +226,19 @@ impl Engine {
                 hard_state.vote = 0;
             }
             let (truncated, snapshot) = (installed, name);
-            let persist = Persist { number, entries, hard_state, truncated, snapshot, sync: true };
+            let persist = PersistRequest { number, entries, hard_state, truncated, snapshot, sync: true };
             self.effects.push(Effect::Persist(persist));
         }
         // Groups that an installed snapshot changes are reported after the effect that writes the snapshot (rule G5).
-        changed_groups.into_iter().for_each(|groups| self.groups_changed(groups));
+        changed_groups.into_iter().for_each(|groups| self.report_changed_groups(groups));
         for state in read_states {
-            let readers = self.calls.reads.answered(&state.request_ctx);
+            let readers = self.calls.reads.finish_round(&state.request_ctx);
             self.answer_reads(readers, state.index);
         }
         self.publish_leadership();
         self.apply(committed)?;
         if self.membership().version != version {
-            self.writes.members = Some(number);
+            self.writes.members_ready = Some(number);
             // Drop the effect of an earlier change that has become durable in this poll. To handle that effect, the
             // node would read the current members, which are not durable yet.
             self.effects.retain(|effect| !matches!(effect, Effect::Membership));
@@ -255,27 +256,29 @@ impl Engine {
                         self.elections.leadership.leading_from.get_or_insert(index);
                         self.effects.push(Effect::Leadership(self.elections.leadership));
                         // Followers answer read barriers only after the first commit of the term.
-                        if let Some(leading) = &mut self.leading {
+                        if let Some(leading) = &mut self.leader_state {
                             leading.broadcast.expedite();
                         }
                     }
-                    self.applier.pass(index);
-                    self.calls.proposals.term_began(entry.term);
+                    self.applier.advance_past(index);
+                    self.calls.proposals.handle_new_term(entry.term);
                 }
-                Some(EntryType::EntryNormal) if CommandKind::Membership.is_of(&entry.data) => {
+                Some(EntryType::EntryNormal) if CommandKind::Membership.is_kind_of(&entry.data) => {
                     self.apply_change(index, entry.data, None)?;
                 }
-                Some(EntryType::EntryNormal) if CommandKind::of(&entry.data).is_some_and(CommandKind::is_engines) => {
-                    self.apply_engines(index, entry.data)?;
+                Some(EntryType::EntryNormal)
+                    if CommandKind::of(&entry.data).is_some_and(CommandKind::is_for_engine) =>
+                {
+                    self.apply_engine_command(index, entry.data)?;
                 }
                 Some(EntryType::EntryNormal) => {
                     let calls = &mut self.calls;
                     let (header, verdict) = self.applier.apply(entry, |header| {
-                        let (token, deadline_ns) = calls.proposals.applied(header)?;
+                        let (token, deadline_ns) = calls.proposals.take_applied(header)?;
                         calls.application.push(Waiter { token, deadline_ns }, index);
                         Some(token)
                     })?;
-                    self.skipped(index, &header, verdict);
+                    self.end_skipped_call(index, &header, verdict);
                 }
                 // An empty conf change must be applied too: it leaves a joint configuration.
                 Some(EntryType::EntryConfChangeV2) => self.apply_conf_change(&entry)?,
@@ -284,7 +287,7 @@ impl Engine {
                 }
                 None => return Err(Fault::Unknown { what: "an entry of an unknown type", index }),
             }
-            self.lapse(index);
+            self.expire_claims_and_sessions(index);
         }
         self.advance_applied();
         Ok(())
@@ -299,17 +302,17 @@ impl Engine {
         }
     }
 
-    /// A message of the authenticated peer `from`.
-    pub fn handle_message(&mut self, from: NodeId, mut message: Message) -> Result<(), Refused> {
+    /// Handles a Raft message from the authenticated peer `from`.
+    pub fn handle_message(&mut self, from: NodeId, mut message: Message) -> Result<(), DropReason> {
         if self.applier.state.membership.retired.contains(from) {
-            return Err(Refused::NotAMember);
+            return Err(DropReason::NotAMember);
         }
         admission::admit(&self.raw, from, &message)?;
         if message.msg_type == MessageType::MsgTimeoutNow as i32 && self.cannot_campaign() {
-            return Err(Refused::Installing);
+            return Err(DropReason::CannotCampaign);
         }
-        self.notice_candidate(&message);
-        self.notice_rest(from, &mut message);
+        self.observe_vote_request(&message);
+        self.observe_rest_request(from, &mut message);
         // `step` returns an error for responses of nodes that are no longer members: they are ignored.
         let _ = self.raw.step(message);
         Ok(())
@@ -323,25 +326,25 @@ impl Engine {
     }
 
     /// This peer has connected, perhaps again.
-    pub fn handle_route(&mut self, peer: NodeId) {
-        self.handle_route_lost(peer);
-        self.peers.routes.insert(peer);
+    pub fn handle_connected(&mut self, peer: NodeId) {
+        self.handle_disconnected(peer);
+        self.peers.connected.insert(peer);
     }
 
     /// The connection to this peer has ended. Messages may be lost.
-    pub fn handle_route_lost(&mut self, peer: NodeId) {
-        self.peers.routes.remove(&peer);
-        if let Some(leading) = &mut self.leading {
+    pub fn handle_disconnected(&mut self, peer: NodeId) {
+        self.peers.connected.remove(&peer);
+        if let Some(leading) = &mut self.leader_state {
             leading.waiting_for_room.remove(&peer);
         }
-        self.calls.proposals.route_lost(peer);
-        self.transfers.route_lost(&mut self.raw, peer);
+        self.calls.proposals.handle_disconnected(peer);
+        self.transfers.handle_disconnected(&mut self.raw, peer);
         if self.raw.raft.leader_id == peer {
             self.calls.reads.restart_rounds();
         }
         self.handle_unreachable(peer);
         if mutants::on(Mutant::ForgetLostLeader) {
-            self.handle_ended(peer);
+            self.handle_peer_process_ended(peer);
         }
     }
 
@@ -362,14 +365,14 @@ impl Engine {
         self.has_more
     }
 
-    /// The next step for the application, with about `max_bytes` of commands; `None` if it has been handed everything.
-    pub fn hand_out(&mut self, max_bytes: usize) -> Result<Option<HandOut>, Fault> {
-        self.applier.queue.hand_out(&self.applier.state, self.raw.store(), max_bytes)
+    /// The next step for the application, with about `max_bytes` of commands; `None` if there is nothing to deliver.
+    pub fn next_application_step(&mut self, max_bytes: usize) -> Result<Option<ApplicationStep>, Fault> {
+        self.applier.queue.next_step(&self.applier.state, self.raw.store(), max_bytes)
     }
 
-    /// Commands after index `after` that the application has applied, and the index through which they are complete.
-    /// `Err` is the lowest `after` that the log can still answer.
-    pub fn read_applied(&self, after: u64, max_bytes: u64) -> Result<Result<(Vec<Applied>, u64), u64>, Fault> {
+    /// Commands after index `after` that the application has applied, and the index through which they are complete. If
+    /// the log no longer has them, the inner `Err` is the lowest valid value of `after`.
+    pub fn read_applied(&self, after: u64, max_bytes: u64) -> Result<Result<(Vec<AppliedCommand>, u64), u64>, Fault> {
         let begin = self.raw.store().truncated_index();
         if after < begin && begin > BOOTSTRAP.0 {
             return Ok(Err(begin));
@@ -380,20 +383,24 @@ impl Engine {
         if after >= end {
             return Ok(Ok((Vec::new(), after)));
         }
-        self.applier.state.read_again(self.raw.store(), after, end, max_bytes, CommandKind::is_applications).map(Ok)
+        self.applier
+            .state
+            .read_applied(self.raw.store(), after, end, max_bytes, CommandKind::is_for_application)
+            .map(Ok)
     }
 
-    /// How many of the next ticks only advance counters, unless an event comes. The node may sleep through them if it
-    /// makes up for them before it handles the event. A follower skips at most half of the ticks until its election. So
-    /// if its process was paused, making up for them starts no election before the leader's heartbeat can arrive.
+    /// How many of the next ticks only advance counters, unless an event comes. The node may sleep through these ticks,
+    /// if it delivers them to the engine before it handles the next event. A follower sleeps through at most half of
+    /// the ticks until its election timeout. So if its process was paused, the late ticks start no election before the
+    /// leader's heartbeat can arrive.
     pub fn idle_ticks(&self) -> usize {
         let raft = &self.raw.raft;
-        let has_to_append = self.leading.as_ref().is_some_and(|leading| {
+        let has_entries_to_append = self.leader_state.as_ref().is_some_and(|leading| {
             let is_refused = leading.time_entry.is_some_and(|entry| !entry.is_appended);
             is_refused || !leading.changes.held().is_empty()
         });
-        let waits = self.has_pending_calls() || !self.peers.forwarded.is_empty() || has_to_append;
-        if waits || self.writes.is_commit_behind || raft.leader_id == raft::INVALID_ID {
+        let has_pending_work = self.has_pending_calls() || !self.peers.forwarded.is_empty() || has_entries_to_append;
+        if has_pending_work || self.writes.is_commit_unsaved || raft.leader_id == raft::INVALID_ID {
             return 0;
         }
         let until_election = raft.election_timeout().saturating_sub(raft.election_elapsed);
@@ -410,24 +417,25 @@ impl Engine {
 
     /// When to poll if no event comes, in nanoseconds of boottime, or `u64::MAX`.
     pub fn wakes_at_ns(&self) -> u64 {
-        self.next_deadline_ns().min(self.works_at_ns())
+        self.next_deadline_ns().min(self.next_timer_ns())
     }
 
-    /// When this replica has something to do by itself, in nanoseconds of boottime, or `u64::MAX`.
-    fn works_at_ns(&self) -> u64 {
-        let leading = self.leading.as_ref().filter(|_| self.raw.raft.state == StateRole::Leader);
-        let leaders =
+    /// When the next timer of this replica is due (an early campaign, a time entry or a commit broadcast), in
+    /// nanoseconds of boottime, or `u64::MAX`.
+    fn next_timer_ns(&self) -> u64 {
+        let leading = self.leader_state.as_ref().filter(|_| self.raw.raft.state == StateRole::Leader);
+        let leader_due_ns =
             leading.map_or(u64::MAX, |leading| self.time_entry_due_ns(leading).min(leading.broadcast.due_ns()));
-        self.elections.succession.due_ns().min(leaders)
+        self.elections.early_campaign.due_ns().min(leader_due_ns)
     }
 
-    /// Takes the error with which raft-rs has failed to read the log, if any. Such an error can make raft-rs panic.
+    /// Takes the error of a failed log read by raft-rs, if any. Such an error can make raft-rs panic.
     pub fn take_read_failure(&self) -> Option<StorageError> {
         self.raw.store().take_failure()
     }
 }
 
-fn send(message: Message) -> Effect {
+fn send_effect(message: Message) -> Effect {
     let name = message.snapshot.as_ref().and_then(|snapshot| SnapshotName::decode(snapshot.data.as_slice()).ok());
     match name {
         Some(name) => Effect::SendSnapshot { name, message: Box::new(message) },

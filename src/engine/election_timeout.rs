@@ -1,15 +1,15 @@
 //! Election timeouts, drawn from a seed so that a simulated run can be replayed.
 //!
-//! raft-rs itself draws them from the thread's random source. Here it is configured to draw from an almost endless
-//! range. So a value of at least twice the election timeout shows that raft-rs has drawn again, and is replaced by a
-//! draw from the seed. raft-rs reads the timeout only in a tick. A draw that is in the right range by chance (once in
-//! 2^50) is as good as any other.
+//! raft-rs itself draws them from the thread's random source. Here it is configured to draw from a huge range. So a
+//! value of at least twice the election timeout shows that raft-rs has drawn again, and [`ElectionTimeout`] replaces
+//! that value by a draw from the seed. raft-rs reads the timeout only in a tick. A draw that is in the right range by
+//! chance (once in 2^50) is as good as any other.
 
 use fastrand::Rng;
 use raft::{Raft, Storage};
 
 /// The end of the range from which raft-rs draws.
-pub const RAFT_DRAWS_BELOW: usize = usize::MAX >> 1;
+pub const RAFT_TIMEOUT_RANGE_END: usize = usize::MAX >> 1;
 
 #[derive(Debug)]
 pub struct ElectionTimeout {
@@ -24,7 +24,7 @@ impl ElectionTimeout {
     }
 
     /// Replaces the timeout if raft-rs has drawn a new one. To be called before every tick.
-    pub fn renew<S: Storage>(&mut self, raft: &mut Raft<S>) {
+    pub fn redraw_if_reset<S: Storage>(&mut self, raft: &mut Raft<S>) {
         if raft.randomized_election_timeout() >= 2 * self.election_ticks {
             raft.set_randomized_election_timeout(self.rng.usize(self.election_ticks..2 * self.election_ticks));
         }

@@ -80,7 +80,7 @@ pub fn decode_identity(bytes: Vec<u8>) -> Option<Identity> {
 
 /// What a node sends to its peers in the handshake and when its stage changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct FormationReport {
     /// The sender's identity.
     pub identity: Identity,
     /// The members, as configured: see [`Formation::members_text`].
@@ -90,7 +90,7 @@ pub struct Report {
     /// The members that a formed sender knows.
     pub membership: Option<Membership>,
     /// The sender is a voter: see [`Formation::check`].
-    pub votes: bool,
+    pub is_voter: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -109,11 +109,11 @@ struct WireReport {
     votes: bool,
 }
 
-impl Report {
+impl FormationReport {
     /// The report of a node whose cluster still has its founders as members.
     pub fn new(identity: Identity, members: String, stage: FormationStage) -> Self {
         let membership = matches!(stage, FormationStage::Formed(_)).then(|| founded(&stage));
-        Self { identity, members, stage, membership, votes: true }
+        Self { identity, members, stage, membership, is_voter: true }
     }
 
     /// Encodes the report for the network.
@@ -124,8 +124,8 @@ impl Report {
             members: self.members.clone(),
             stage,
             identities,
-            membership: self.membership.as_ref().map(Membership::stored),
-            votes: self.votes,
+            membership: self.membership.as_ref().map(Membership::to_stored),
+            votes: self.is_voter,
         };
         prost::Message::encode_to_vec(&report)
     }
@@ -143,13 +143,13 @@ impl Report {
             return None;
         }
         let (identity, votes) = (decode_identity(report.identity)?, report.votes);
-        Some(Self { identity, members: report.members, stage, membership, votes })
+        Some(Self { identity, members: report.members, stage, membership, is_voter: votes })
     }
 }
 
 /// Why a peer does not belong to this cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Mismatch {
+pub enum ClusterMismatch {
     /// It is not a member.
     #[error(
         "node {0} is not a member of this cluster: if it is to be one, add it first (`add_learner`, or `aioraft add`)"
@@ -185,14 +185,14 @@ pub enum Mismatch {
         "the two nodes belong to clusters that were formed apart: one of the data directories is from elsewhere, or from \
          before the cluster was restored from a backup; remove that one, and start its node as a new member"
     )]
-    Apart,
+    DifferentCluster,
 }
 
-impl Mismatch {
+impl ClusterMismatch {
     /// The error to report: a removal counts only if a voter reports it ([`Formation::check`]).
-    fn of(self, votes: bool) -> Self {
+    fn reported_by(self, is_voter: bool) -> Self {
         match self {
-            Self::Removed(id) if !votes => Self::NotAMember(id),
+            Self::Removed(id) if !is_voter => Self::NotAMember(id),
             other => other,
         }
     }
@@ -205,22 +205,22 @@ pub struct Formation {
     identity: Identity,
     members: BTreeMap<NodeId, String>,
     /// `members` as text.
-    listed: String,
+    configured: String,
     stage: FormationStage,
     /// The members of a formed cluster.
     membership: Membership,
     /// This node is a voter.
-    votes: bool,
-    reports: BTreeMap<NodeId, Report>,
+    is_voter: bool,
+    reports: BTreeMap<NodeId, FormationReport>,
 }
 
 impl Formation {
     /// Continues from a stored stage.
     pub fn new(id: NodeId, identity: Identity, members: BTreeMap<NodeId, String>, stage: FormationStage) -> Self {
         let (membership, reports) = (founded(&stage), BTreeMap::new());
-        let votes = membership.members.contains_key(&id);
-        let listed = Self::members_text(&members);
-        let mut formation = Self { id, identity, members, listed, stage, membership, votes, reports };
+        let is_voter = membership.members.contains_key(&id);
+        let configured = Self::members_text(&members);
+        let mut formation = Self { id, identity, members, configured, stage, membership, is_voter, reports };
         formation.reports.insert(id, formation.report());
         formation
     }
@@ -231,20 +231,20 @@ impl Formation {
     }
 
     /// The report for peers. It omits the members' metadata, which could exceed the size limit of a handshake.
-    pub fn report(&self) -> Report {
+    pub fn report(&self) -> FormationReport {
         let is_formed = matches!(self.stage, FormationStage::Formed(_));
-        Report {
+        FormationReport {
             identity: self.identity,
-            members: self.listed.clone(),
+            members: self.configured.clone(),
             stage: self.stage.clone(),
             membership: is_formed.then(|| self.membership.without_metadata()),
-            votes: self.votes,
+            is_voter: self.is_voter,
         }
     }
 
-    /// The members have changed durably. `votes` is whether this node is a voter.
-    pub fn set_membership(&mut self, membership: Membership, votes: bool) {
-        (self.membership, self.votes) = (membership, votes);
+    /// Records a durable change of the members, and whether this node is a voter now.
+    pub fn set_membership(&mut self, membership: Membership, is_voter: bool) {
+        (self.membership, self.is_voter) = (membership, is_voter);
     }
 
     /// The members that this node has applied.
@@ -253,15 +253,15 @@ impl Formation {
     }
 
     /// Ids of all peers.
-    pub fn others(&self) -> Vec<NodeId> {
+    pub fn peer_ids(&self) -> Vec<NodeId> {
         let is_formed = matches!(self.stage, FormationStage::Formed(_));
         let members = self.membership.members.keys().filter(|_| is_formed);
-        let listed = self.members.keys().filter(|_| !is_formed);
-        members.chain(listed).copied().filter(|id| *id != self.id).collect()
+        let configured = self.members.keys().filter(|_| !is_formed);
+        members.chain(configured).copied().filter(|id| *id != self.id).collect()
     }
 
     /// Whether `peer` is a member whose identity is not in the log yet.
-    pub fn unbound(&self, peer: NodeId) -> bool {
+    pub fn lacks_identity(&self, peer: NodeId) -> bool {
         self.membership.members.get(&peer).is_some_and(|member| member.identity == 0)
     }
 
@@ -276,7 +276,7 @@ impl Formation {
     }
 
     /// Founders that this node waits for: they have not connected, or have not stored the identities.
-    pub fn missing(&self) -> Vec<NodeId> {
+    pub fn missing_founders(&self) -> Vec<NodeId> {
         let is_missing = |id: &NodeId| match (&self.stage, self.reports.get(id)) {
             (FormationStage::Formed(_), _) => false,
             (_, None) => true,
@@ -291,19 +291,22 @@ impl Formation {
     /// A formed node stops only if a voter reports its removal. A learner's report is not enough: after a power loss
     /// the voters may have forgotten that the removal was committed, and need the removed node's vote to elect a
     /// leader. An unformed node has no vote, so any report stops it.
-    pub fn check(&self, peer: NodeId, report: &Report) -> Result<(), Mismatch> {
+    pub fn check(&self, peer: NodeId, report: &FormationReport) -> Result<(), ClusterMismatch> {
         if let Some(theirs) = &report.membership {
-            self.check_own(peer, theirs).map_err(|mismatch| mismatch.of(report.votes || !self.is_formed()))?;
+            self.check_own(peer, theirs)
+                .map_err(|mismatch| mismatch.reported_by(report.is_voter || !self.is_formed()))?;
         }
         match (&self.stage, &report.stage) {
-            (FormationStage::Formed(_), _) => {
-                self.check_peer(peer, report).map_err(|mismatch| mismatch.of(self.votes || !is_formed(report)))
-            }
+            (FormationStage::Formed(_), _) => self
+                .check_peer(peer, report)
+                .map_err(|mismatch| mismatch.reported_by(self.is_voter || !is_formed(report))),
             // A member that was added later, and knows this node, is of the same cluster.
             (FormationStage::Prepared(stored), FormationStage::Formed(_)) if !stored.contains_key(&peer) => Ok(()),
             (FormationStage::Prepared(stored), _) => Self::check_identity(stored, peer, report.identity),
             (FormationStage::Unformed, FormationStage::Formed(_)) => Ok(()),
-            (FormationStage::Unformed, _) if !self.members.contains_key(&peer) => Err(Mismatch::NotAMember(peer)),
+            (FormationStage::Unformed, _) if !self.members.contains_key(&peer) => {
+                Err(ClusterMismatch::NotAMember(peer))
+            }
             (FormationStage::Unformed, _) => Ok(()),
         }?;
         if let FormationStage::Prepared(theirs) = &report.stage {
@@ -314,88 +317,98 @@ impl Formation {
         }
         if let (Some(ours), Some(theirs)) = (self.stage.identities(), report.stage.identities()) {
             if ours != theirs {
-                return Err(Mismatch::Apart);
+                return Err(ClusterMismatch::DifferentCluster);
             }
         }
         let formed_here_or_there = self.is_formed() || matches!(report.stage, FormationStage::Formed(_));
-        if !formed_here_or_there && self.listed != report.members {
-            return Err(Mismatch::Members { here: self.listed.clone(), there: report.members.clone() });
+        if !formed_here_or_there && self.configured != report.members {
+            return Err(ClusterMismatch::Members { here: self.configured.clone(), there: report.members.clone() });
         }
         Ok(())
     }
 
-    fn check_identity(stored: &Identities, node: NodeId, identity: Identity) -> Result<(), Mismatch> {
+    fn check_identity(stored: &Identities, node: NodeId, identity: Identity) -> Result<(), ClusterMismatch> {
         match stored.get(&node) {
-            None => Err(Mismatch::NotAMember(node)),
-            Some(known) if *known != identity && !mutants::on(Mutant::AdmitWipedDisk) => Err(Mismatch::Identity(node)),
+            None => Err(ClusterMismatch::NotAMember(node)),
+            Some(known) if *known != identity && !mutants::on(Mutant::AdmitWipedDisk) => {
+                Err(ClusterMismatch::Identity(node))
+            }
             Some(_) => Ok(()),
         }
     }
 
-    /// Checks what a formed peer reports about this node.
-    fn check_own(&self, peer: NodeId, theirs: &Membership) -> Result<(), Mismatch> {
+    /// Checks this node against the members that a formed peer reports.
+    fn check_own(&self, peer: NodeId, theirs: &Membership) -> Result<(), ClusterMismatch> {
         let me = self.id;
         let known = theirs.members.get(&me).map(|member| member.identity);
         match known {
             Some(identity) if identity == self.identity || identity == 0 => return Ok(()),
             Some(_) if mutants::on(Mutant::AdmitWipedDisk) => return Ok(()),
-            Some(_) => return Err(Mismatch::Identity(me)),
+            Some(_) => return Err(ClusterMismatch::Identity(me)),
             None => {}
         }
         if !matches!(self.stage, FormationStage::Formed(_)) {
-            return Err(if theirs.retired.contains(me) { Mismatch::Removed(me) } else { Mismatch::NotAMember(me) });
+            return Err(if theirs.retired.contains(me) {
+                ClusterMismatch::Removed(me)
+            } else {
+                ClusterMismatch::NotAMember(me)
+            });
         }
         let ours = &self.membership;
         // A new member that has yet to catch up does not know of earlier recoveries, or that it is a member. That is no
         // mismatch.
-        let had_a_part = ours.members.contains_key(&me) || theirs.retired.contains(me);
-        if theirs.recoveries() > ours.recoveries() && had_a_part {
-            return Err(Mismatch::Superseded(me));
+        let was_member = ours.members.contains_key(&me) || theirs.retired.contains(me);
+        if theirs.recoveries() > ours.recoveries() && was_member {
+            return Err(ClusterMismatch::Superseded(me));
         }
         if theirs.recoveries() == ours.recoveries() && theirs.retired.contains(me) {
-            return Err(Mismatch::Removed(me));
+            return Err(ClusterMismatch::Removed(me));
         }
         // The peer may be behind, and not know this node yet. A removed peer passes here too, so that `check_peer`
         // reports its removal.
-        let lags = theirs.version < ours.version || theirs.recoveries() < ours.recoveries();
-        match lags && (ours.members.contains_key(&peer) || ours.retired.contains(peer)) {
+        let is_peer_behind = theirs.version < ours.version || theirs.recoveries() < ours.recoveries();
+        match is_peer_behind && (ours.members.contains_key(&peer) || ours.retired.contains(peer)) {
             true => Ok(()),
-            false => Err(Mismatch::NotAMember(me)),
+            false => Err(ClusterMismatch::NotAMember(me)),
         }
     }
 
     /// Checks a peer against the members of this formed node.
-    fn check_peer(&self, peer: NodeId, report: &Report) -> Result<(), Mismatch> {
+    fn check_peer(&self, peer: NodeId, report: &FormationReport) -> Result<(), ClusterMismatch> {
         let ours = &self.membership;
         // A peer that knows of fewer recoveries is superseded only if it was a member. Otherwise it may be a new member
         // that has yet to catch up.
         let superseded = report.membership.as_ref().is_some_and(|theirs| {
-            let had_a_part = theirs.members.contains_key(&peer) || ours.retired.contains(peer);
-            theirs.recoveries() < ours.recoveries() && had_a_part
+            let was_member = theirs.members.contains_key(&peer) || ours.retired.contains(peer);
+            theirs.recoveries() < ours.recoveries() && was_member
         });
         match ours.members.get(&peer) {
             Some(member) if member.identity == report.identity || member.identity == 0 => return Ok(()),
             Some(_) if mutants::on(Mutant::AdmitWipedDisk) => return Ok(()),
-            Some(_) => return Err(Mismatch::Identity(peer)),
-            None if superseded => return Err(Mismatch::Superseded(peer)),
-            None if ours.retired.contains(peer) => return Err(Mismatch::Removed(peer)),
+            Some(_) => return Err(ClusterMismatch::Identity(peer)),
+            None if superseded => return Err(ClusterMismatch::Superseded(peer)),
+            None if ours.retired.contains(peer) => return Err(ClusterMismatch::Removed(peer)),
             None => {}
         }
         // A member that this node does not know yet: the peer's log is ahead of this node's.
-        let knows_more = report.membership.as_ref().is_some_and(|theirs| {
+        let is_peer_ahead = report.membership.as_ref().is_some_and(|theirs| {
             // A member that was added without an identity may not have one in the log yet.
             let known = theirs.members.get(&peer).map(|member| member.identity);
             theirs.version > ours.version && known.is_some_and(|known| known == report.identity || known == 0)
         });
-        match knows_more {
+        match is_peer_ahead {
             true => Ok(()),
-            false => Err(Mismatch::NotAMember(peer)),
+            false => Err(ClusterMismatch::NotAMember(peer)),
         }
     }
 
-    /// Takes in a peer's report. Returns the next stage, if there is one. When that stage is durable, [`Self::stored`]
-    /// makes it this node's stage, and only then is it sent to peers.
-    pub fn handle_report(&mut self, peer: NodeId, report: Report) -> Result<Option<FormationStage>, Mismatch> {
+    /// Takes in a peer's report. Returns the next stage, if there is one. When that stage is durable,
+    /// [`Self::handle_stage_stored`] makes it this node's stage, and only then is it sent to peers.
+    pub fn handle_report(
+        &mut self,
+        peer: NodeId,
+        report: FormationReport,
+    ) -> Result<Option<FormationStage>, ClusterMismatch> {
         self.check(peer, &report)?;
         self.reports.insert(peer, report);
         Ok(self.next_stage())
@@ -403,7 +416,7 @@ impl Formation {
 
     /// The connection to a peer has ended. If the peer has stored no set of identities, it may return with another data
     /// directory.
-    pub fn forget(&mut self, peer: NodeId) {
+    pub fn handle_disconnected(&mut self, peer: NodeId) {
         if self.reports.get(&peer).is_some_and(|report| report.stage == FormationStage::Unformed) {
             self.reports.remove(&peer);
         }
@@ -448,23 +461,23 @@ impl Formation {
     }
 
     /// `stage` is durable. Returns the next one, if the reports allow it.
-    pub fn stored(&mut self, stage: FormationStage) -> Option<FormationStage> {
+    pub fn handle_stage_stored(&mut self, stage: FormationStage) -> Option<FormationStage> {
         self.membership = founded(&stage);
-        self.votes = self.membership.members.contains_key(&self.id);
+        self.is_voter = self.membership.members.contains_key(&self.id);
         self.stage = stage;
         self.reports.insert(self.id, self.report());
         self.next_stage()
     }
 }
 
-fn is_formed(report: &Report) -> bool {
+fn is_formed(report: &FormationReport) -> bool {
     matches!(report.stage, FormationStage::Formed(_))
 }
 
-/// The members of a cluster without any change since it was formed.
+/// The membership that consists of the founders in `stage`.
 fn founded(stage: &FormationStage) -> Membership {
     let identities = stage.identities().cloned().unwrap_or_default();
-    Membership::founded(&identities.keys().copied().collect::<Vec<_>>(), &identities)
+    Membership::from_founders(&identities.keys().copied().collect::<Vec<_>>(), &identities)
 }
 
 #[cfg(test)]

@@ -15,17 +15,17 @@ use crate::mutants::{self, Mutant};
 pub const GROUPS_MAX: usize = 10_000;
 
 /// The maximum length of a group's kind, and of its name, in bytes.
-const GROUP_TEXT_BYTES_MAX: usize = 255;
+const KIND_OR_NAME_BYTES_MAX: usize = 255;
 
 /// Checks the kind and the name of a new group.
 ///
 /// # Errors
 /// The kind or the name is empty or too long. The error is a sentence for the user.
-pub fn check_texts(kind: &str, name: &str) -> Result<(), String> {
-    match [kind, name].into_iter().map(str::len).find(|bytes| !(1..=GROUP_TEXT_BYTES_MAX).contains(bytes)) {
+pub fn check_kind_and_name(kind: &str, name: &str) -> Result<(), String> {
+    match [kind, name].into_iter().map(str::len).find(|bytes| !(1..=KIND_OR_NAME_BYTES_MAX).contains(bytes)) {
         None => Ok(()),
         Some(bytes) => {
-            Err(format!("the kind and the name of a group have 1 to {GROUP_TEXT_BYTES_MAX} bytes, not {bytes}"))
+            Err(format!("the kind and the name of a group have 1 to {KIND_OR_NAME_BYTES_MAX} bytes, not {bytes}"))
         }
     }
 }
@@ -49,7 +49,7 @@ pub enum TableAction {
     },
     /// Record that the replicas of these groups have finished moving: only their hosts vote. Each pair is a group and
     /// the [`Placement::version`] that it has reached.
-    Settle(Vec<(GroupId, u64)>),
+    FinishMoves(Vec<(GroupId, u64)>),
     /// Mark a member as unreachable (absent), or as reachable again. An absent member gets no replicas.
     Absent {
         /// The member.
@@ -103,7 +103,7 @@ impl TableAction {
             Self::RemoveNamed { kind, name } => {
                 WireTableAction { verb: REMOVE_NAMED, kind, name, ..Default::default() }
             }
-            Self::Settle(groups) => {
+            Self::FinishMoves(groups) => {
                 let settled = groups.into_iter().flat_map(|(group, version)| [group, version]).collect();
                 WireTableAction { verb: SETTLE, settled, ..Default::default() }
             }
@@ -121,7 +121,7 @@ impl TableAction {
         match verb {
             CREATE => Some(Self::Create { kind, name, replicas: 0 }),
             PLACE if replicas > 0 => Some(Self::Create { kind, name, replicas }),
-            SETTLE => Some(Self::Settle(settled.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect())),
+            SETTLE => Some(Self::FinishMoves(settled.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect())),
             ABSENT | RETURNED => Some(Self::Absent { node: group, is_absent: verb == ABSENT }),
             REMOVE => Some(Self::Remove { group }),
             REMOVE_NAMED => Some(Self::RemoveNamed { kind, name }),
@@ -181,22 +181,22 @@ pub enum Presence {
     /// It is a former host that may still vote.
     Leaving,
     /// It has no replica.
-    Elsewhere,
+    NoReplica,
 }
 
 impl Group {
-    /// Whether this member has a replica, and keeps it.
+    /// Whether this member is a host of the group, is leaving it, or has no replica.
     pub fn presence(&self, member: NodeId) -> Presence {
         match self.placement.as_ref().filter(|placement| !placement.hosts.contains(&member)) {
             None => Presence::Host,
             Some(placement) if placement.leaving.contains(&member) => Presence::Leaving,
-            Some(_) => Presence::Elsewhere,
+            Some(_) => Presence::NoReplica,
         }
     }
 
     /// Whether this member has a replica, or should have one.
-    pub fn is_on(&self, member: NodeId) -> bool {
-        self.presence(member) != Presence::Elsewhere
+    pub fn has_replica_on(&self, member: NodeId) -> bool {
+        self.presence(member) != Presence::NoReplica
     }
 }
 
@@ -278,7 +278,7 @@ impl GroupTable {
                 eligible.extend(&group.founders);
             }
             let mut placement = Placement { replicas, version: index, ..Placement::default() };
-            fill(&mut placement, &eligible, &mut self.loads);
+            add_missing_hosts(&mut placement, &eligible, &mut self.loads);
             group.founders.clone_from(&placement.hosts);
             group.placement = Some(placement);
         }
@@ -291,7 +291,7 @@ impl GroupTable {
     pub fn remove(&mut self, id: GroupId) -> bool {
         let Some(Group { kind, name, placement, .. }) = self.groups.remove(&id) else { return false };
         self.ids.remove(&(kind, name));
-        placement.into_iter().flat_map(|it| it.hosts).for_each(|host| unload(&mut self.loads, host));
+        placement.into_iter().flat_map(|it| it.hosts).for_each(|host| decrement_load(&mut self.loads, host));
         true
     }
 
@@ -309,15 +309,15 @@ impl GroupTable {
         for (id, group) in groups {
             let Some(placement) = &mut group.placement else { continue };
             let before = placement.hosts.clone();
-            drop_hosts(placement, loads, |host| eligible.contains(&host));
-            fill(placement, &eligible, loads);
+            retain_hosts(placement, loads, |host| eligible.contains(&host));
+            add_missing_hosts(placement, &eligible, loads);
             let load = |id: &NodeId| loads.get(id).copied().unwrap_or(0);
-            let fullest = placement.hosts.iter().copied().max_by_key(load);
+            let most_loaded = placement.hosts.iter().copied().max_by_key(load);
             let is_uneven =
-                |full| eligible.iter().any(|id| !placement.hosts.contains(id) && load(id) + 1 < load(&full));
-            if let Some(full) = fullest.filter(|full| is_uneven(*full)) {
-                drop_hosts(placement, loads, |host| host != full);
-                fill(placement, &eligible, loads);
+                |busiest| eligible.iter().any(|id| !placement.hosts.contains(id) && load(id) + 1 < load(&busiest));
+            if let Some(busiest) = most_loaded.filter(|busiest| is_uneven(*busiest)) {
+                retain_hosts(placement, loads, |host| host != busiest);
+                add_missing_hosts(placement, &eligible, loads);
             }
             if placement.hosts != before {
                 placement.leaving.extend(before);
@@ -333,7 +333,7 @@ impl GroupTable {
 
     /// Records that only the hosts of a group vote: clears [`Placement::leaving`] if the placement still has this
     /// `version`. Returns whether this changed the table.
-    pub fn settle(&mut self, group: GroupId, version: u64) -> bool {
+    pub fn finish_move(&mut self, group: GroupId, version: u64) -> bool {
         let placement = self.groups.get_mut(&group).and_then(|group| group.placement.as_mut());
         let unsettled = placement.filter(|it| it.version == version && !it.leaving.is_empty());
         unsettled.map(|placement| placement.leaving.clear()).is_some()
@@ -346,7 +346,7 @@ impl GroupTable {
     }
 
     /// Encodes it for a snapshot.
-    pub fn stored(&self) -> Vec<StoredGroup> {
+    pub fn to_stored(&self) -> Vec<StoredGroup> {
         let stored = self.groups.iter().map(|(id, group)| {
             let Group { kind, name, founders, placement } = group.clone();
             StoredGroup { id: *id, kind, name, founders, placement }
@@ -354,7 +354,7 @@ impl GroupTable {
         stored.collect()
     }
 
-    /// Decodes [`Self::stored`]; `None` if it is invalid.
+    /// Decodes [`Self::to_stored`]; `None` if it is invalid.
     pub fn from_stored(stored: Vec<StoredGroup>, absent: Vec<NodeId>) -> Option<Self> {
         let mut table = Self { absent: absent.into_iter().collect(), ..Self::default() };
         for StoredGroup { id, kind, name, founders, placement } in stored {
@@ -362,8 +362,8 @@ impl GroupTable {
                 *table.loads.entry(*host).or_default() += 1;
             }
             let is_new = table.ids.insert((kind.clone(), name.clone()), id).is_none();
-            let is_sound = is_new && !founders.is_empty();
-            if !is_sound || table.groups.insert(id, Group { kind, name, founders, placement }).is_some() {
+            let is_valid = is_new && !founders.is_empty();
+            if !is_valid || table.groups.insert(id, Group { kind, name, founders, placement }).is_some() {
                 return None;
             }
         }
@@ -373,19 +373,19 @@ impl GroupTable {
     /// A digest of all groups.
     #[cfg(feature = "sim")]
     pub fn digest(&self) -> u64 {
-        use super::core::fold;
-        let bytes = self.stored().into_iter().flat_map(|group| group.encode_to_vec());
-        let digest = bytes.fold(0, |digest, byte| fold(digest, u64::from(byte)));
-        self.absent.iter().fold(digest, |digest, id| fold(digest, *id))
+        use super::core::mix_digest;
+        let bytes = self.to_stored().into_iter().flat_map(|group| group.encode_to_vec());
+        let digest = bytes.fold(0, |digest, byte| mix_digest(digest, u64::from(byte)));
+        self.absent.iter().fold(digest, |digest, id| mix_digest(digest, *id))
     }
 }
 
 /// Gives a group its missing replicas, each on the eligible member with the fewest.
-fn fill(placement: &mut Placement, eligible: &BTreeSet<NodeId>, loads: &mut BTreeMap<NodeId, usize>) {
+fn add_missing_hosts(placement: &mut Placement, eligible: &BTreeSet<NodeId>, loads: &mut BTreeMap<NodeId, usize>) {
     while (placement.hosts.len() as u64) < placement.replicas {
-        let is_twice = mutants::on(Mutant::PlaceTwiceOnOneHost);
-        let is_free = |id: &&NodeId| is_twice || !placement.hosts.contains(id);
-        let load = |id: &&NodeId| if is_twice { 0 } else { loads.get(id).copied().unwrap_or(0) };
+        let allows_duplicates = mutants::on(Mutant::PlaceTwiceOnOneHost);
+        let is_free = |id: &&NodeId| allows_duplicates || !placement.hosts.contains(id);
+        let load = |id: &&NodeId| if allows_duplicates { 0 } else { loads.get(id).copied().unwrap_or(0) };
         let Some(host) = eligible.iter().filter(is_free).min_by_key(load).copied() else { break };
         *loads.entry(host).or_default() += 1;
         placement.hosts.push(host);
@@ -394,7 +394,7 @@ fn fill(placement: &mut Placement, eligible: &BTreeSet<NodeId>, loads: &mut BTre
 }
 
 /// Counts one replica fewer for a member.
-fn unload(loads: &mut BTreeMap<NodeId, usize>, host: NodeId) {
+fn decrement_load(loads: &mut BTreeMap<NodeId, usize>, host: NodeId) {
     if let Some(load) = loads.get_mut(&host) {
         *load -= 1;
         if *load == 0 {
@@ -404,10 +404,10 @@ fn unload(loads: &mut BTreeMap<NodeId, usize>, host: NodeId) {
 }
 
 /// Removes the hosts for which `stays` is false from a placement, and updates `loads`.
-fn drop_hosts(placement: &mut Placement, loads: &mut BTreeMap<NodeId, usize>, stays: impl Fn(NodeId) -> bool) {
+fn retain_hosts(placement: &mut Placement, loads: &mut BTreeMap<NodeId, usize>, stays: impl Fn(NodeId) -> bool) {
     placement.hosts.retain(|host| {
         if !stays(*host) {
-            unload(loads, *host);
+            decrement_load(loads, *host);
         }
         stays(*host)
     });
@@ -453,9 +453,9 @@ mod tests {
         for group in moved {
             let placement = table.get(group).unwrap().placement.clone().unwrap();
             assert_eq!((placement.leaving.as_slice(), placement.version), ([5].as_slice(), 20));
-            assert!(table.get(group).unwrap().is_on(5), "it still votes there");
-            assert!(!table.settle(group, 19) && table.settle(group, 20) && !table.settle(group, 20));
-            assert!(!table.get(group).unwrap().is_on(5));
+            assert!(table.get(group).unwrap().has_replica_on(5), "it still votes there");
+            assert!(!table.finish_move(group, 19) && table.finish_move(group, 20) && !table.finish_move(group, 20));
+            assert!(!table.get(group).unwrap().has_replica_on(5));
         }
         assert!(table.rebalance(&four, 21).is_empty(), "there is nothing to do");
         table.rebalance(&six, 30);
@@ -480,12 +480,12 @@ mod tests {
 
     /// A recovery can make a node the only voter while the table still marks it as absent.
     #[test]
-    fn a_group_begins_somewhere_even_if_every_voter_is_absent() {
+    fn a_group_gets_hosts_even_if_every_voter_is_absent() {
         let mut table = GroupTable::default();
         table.absent.extend([1, 2, 3]);
         create_placed(&mut table, 1, &[1, 2, 3]);
         assert_eq!(loads(&table), [(1, 1), (2, 1), (3, 1)]);
-        assert_eq!(GroupTable::from_stored(table.stored(), vec![1, 2, 3]), Some(table));
+        assert_eq!(GroupTable::from_stored(table.to_stored(), vec![1, 2, 3]), Some(table));
     }
 
     #[test]
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_limit() {
+    fn the_number_of_groups_is_limited() {
         let mut table = GroupTable::default();
         for id in 1..=GROUPS_MAX as u64 {
             assert_eq!(create_everywhere(&mut table, id, room(&id.to_string())), Some(id));
@@ -519,12 +519,12 @@ mod tests {
     }
 
     #[test]
-    fn it_survives_the_round_trip_and_what_cannot_be_is_refused() {
+    fn the_table_survives_the_round_trip_and_an_invalid_one_is_refused() {
         let mut table = GroupTable::default();
         create_everywhere(&mut table, 7, room("lobby"));
         create_placed(&mut table, 8, &[1, 2, 3, 4]);
         table.absent.insert(9);
-        let stored = table.stored();
+        let stored = table.to_stored();
         assert_eq!(GroupTable::from_stored(stored.clone(), vec![9]), Some(table.clone()));
         let renamed = StoredGroup { id: 9, ..stored[0].clone() };
         for bad in [stored[0].clone(), renamed, StoredGroup { id: 9, name: "x".into(), ..Default::default() }] {
@@ -538,7 +538,8 @@ mod tests {
         let absent = |is_absent| TableAction::Absent { node: 7, is_absent };
         let removals =
             [TableAction::Remove { group: 3 }, TableAction::RemoveNamed { kind: "a".into(), name: "b".into() }];
-        let others = [create(0), create(3), TableAction::Settle(vec![(3, 4), (5, 6)]), absent(true), absent(false)];
+        let others =
+            [create(0), create(3), TableAction::FinishMoves(vec![(3, 4), (5, 6)]), absent(true), absent(false)];
         for action in removals.into_iter().chain(others) {
             assert_eq!(TableAction::decode(&action.encode()), Some(action));
         }

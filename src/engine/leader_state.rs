@@ -3,27 +3,28 @@
 use std::collections::BTreeMap;
 
 use super::applier::Origin;
-use super::changes::Changes;
+use super::changes::HeldChanges;
 use super::commit_broadcast::CommitBroadcast;
-use super::time::Stamper;
+use super::time::Timestamper;
 use super::{EngineSettings, NodeId};
 
 /// A leader's state, which begins empty in each term. When the leader changes, each node sends the next leader its
 /// commands that were not appended.
 #[derive(Debug)]
 pub struct LeaderState {
-    pub stamper: Stamper,
+    pub stamper: Timestamper,
     /// The last entry that was appended only to let replicated time pass.
     pub time_entry: Option<TimeEntry>,
     /// Bytes of the commands that were refused for lack of room, by the follower that forwarded them.
     pub waiting_for_room: BTreeMap<NodeId, u64>,
     /// Changes of the members that wait for their turn.
-    pub changes: Changes,
+    pub changes: HeldChanges,
     /// Sends the commit index to the followers.
     pub broadcast: CommitBroadcast,
     /// The last index of the newest appended batch that contains a command about groups.
     pub last_group_index: u64,
-    /// Exited starts of peers for which this leader has appended the command that ends their claims (rule L3).
+    /// Starts of peers whose processes have exited. For each, this leader has appended the command that ends its claims
+    /// (rule L3).
     pub released: Vec<Origin>,
 }
 
@@ -38,10 +39,10 @@ pub struct TimeEntry {
 impl LeaderState {
     pub fn new(settings: &EngineSettings) -> Self {
         Self {
-            stamper: Stamper::default(),
+            stamper: Timestamper::default(),
             time_entry: None,
             waiting_for_room: BTreeMap::new(),
-            changes: Changes::new(settings.election_ticks),
+            changes: HeldChanges::new(settings.election_ticks),
             broadcast: CommitBroadcast::new(settings.id),
             last_group_index: 0,
             released: Vec::new(),

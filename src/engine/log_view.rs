@@ -12,16 +12,16 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::{GroupId, BOOTSTRAP};
 use crate::storage::snapshot::SnapshotName;
-use crate::storage::{last_change, GroupState, LogReader};
+use crate::storage::{last_conf_change_bound, GroupState, LogReader};
 
 mod entry_cache;
 mod terms;
 
-use entry_cache::{weight, EntryCache};
+use entry_cache::{memory_bytes, EntryCache};
 use terms::Terms;
 
 /// How many bytes are read at most when raft-rs looks for changes of the members before it campaigns.
-const LOOKED_THROUGH_BYTES: u64 = 1 << 20;
+const CONF_CHANGE_SCAN_BYTES_MAX: u64 = 1 << 20;
 
 impl GroupState {
     /// The empty log with which every group begins.
@@ -46,9 +46,9 @@ pub struct LogView {
     pub snapshot: Option<(SnapshotName, ConfState)>,
     /// Whether a new member gets the snapshot even if the log still has all entries. The member may run a newer version
     /// of the application, which can no longer apply the commands from before the snapshot.
-    pub begins_with_snapshot: bool,
+    pub new_members_get_snapshot: bool,
     /// A follower needs a newer snapshot.
-    pub snapshot_wanted: Cell<bool>,
+    pub needs_newer_snapshot: Cell<bool>,
     /// Why the log could not be read. raft-rs panics on such an error if it needs the entries.
     failure: parking_lot::Mutex<Option<crate::storage::StorageError>>,
 }
@@ -68,11 +68,11 @@ impl LogView {
             hard_state: state.hard_state,
             conf_state,
             terms: Terms { truncated: state.truncated, last_index: state.last_index, runs: state.terms.into() },
-            last_change: state.last_change,
+            last_change: state.last_conf_change,
             cache: EntryCache::new(cache_bytes_max),
             snapshot: None,
-            begins_with_snapshot: true,
-            snapshot_wanted: Cell::new(false),
+            new_members_get_snapshot: true,
+            needs_newer_snapshot: Cell::new(false),
             failure: parking_lot::Mutex::default(),
         }
     }
@@ -83,7 +83,7 @@ impl LogView {
 
     /// Appends the entries of a Ready, before they are durable.
     pub fn append(&mut self, ready: u64, entries: &[Entry]) {
-        self.last_change = last_change(self.last_change, entries);
+        self.last_change = last_conf_change_bound(self.last_change, entries);
         self.cache.append(ready, entries);
         self.terms.append(entries);
     }
@@ -128,12 +128,12 @@ impl LogView {
             if (entries.len() as u64) < end - low {
                 return Ok(entries);
             }
-            bytes = entries.iter().map(|entry| weight(entry) as u64).sum();
+            bytes = entries.iter().map(|entry| memory_bytes(entry) as u64).sum();
         }
         let from = low.max(cached_from);
         if from < high {
             for entry in self.cache.range(from, high) {
-                bytes += weight(entry) as u64;
+                bytes += memory_bytes(entry) as u64;
                 if bytes > max_bytes && !entries.is_empty() {
                     break;
                 }
@@ -158,14 +158,14 @@ impl Storage for LogView {
     ) -> raft::Result<Vec<Entry>> {
         // Only new members need the first entry.
         let is_in_snapshot = low <= BOOTSTRAP.0 + 1 && self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low);
-        if low <= self.terms.truncated.0 || self.begins_with_snapshot && is_in_snapshot {
+        if low <= self.terms.truncated.0 || self.new_members_get_snapshot && is_in_snapshot {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         if high > self.terms.last_index + 1 {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
         let max_bytes = max_size.into();
-        let entries = self.read(low, high, max_bytes.unwrap_or(LOOKED_THROUGH_BYTES)).map_err(|error| {
+        let entries = self.read(low, high, max_bytes.unwrap_or(CONF_CHANGE_SCAN_BYTES_MAX)).map_err(|error| {
             let text = error.to_string();
             *self.failure.lock() = Some(error);
             raft::Error::Store(match context.can_async() {
@@ -176,7 +176,7 @@ impl Storage for LogView {
         })?;
         // raft-rs reads without a limit in one case only: all committed entries that are not applied, to find changes
         // of the members, because it must not campaign before they are applied (`hup`, `maybe_commit_by_vote`). That
-        // can be the whole log. If these entries exceed `LOOKED_THROUGH_BYTES`, raft-rs gets an invented change
+        // can be the whole log. If these entries exceed `CONF_CHANGE_SCAN_BYTES_MAX`, raft-rs gets a dummy conf change
         // instead, and does not campaign yet.
         if max_bytes.is_none() && (entries.len() as u64) < high - low {
             let change = Entry { entry_type: EntryType::EntryConfChangeV2 as i32, index: low, ..Default::default() };
@@ -186,7 +186,7 @@ impl Storage for LogView {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        self.terms.of(index)
+        self.terms.term_at(index)
     }
 
     fn first_index(&self) -> raft::Result<u64> {
@@ -202,9 +202,9 @@ impl Storage for LogView {
             conf.voters.contains(&to) || conf.learners.contains(&to) || conf.voters_outgoing.contains(&to)
         };
         // A receiver refuses a snapshot in which it is not a member (raft-rs #472).
-        let fits = self.snapshot.as_ref().filter(|(name, conf)| name.index >= request_index && is_member(conf));
-        let Some((name, conf_state)) = fits else {
-            self.snapshot_wanted.set(true);
+        let usable = self.snapshot.as_ref().filter(|(name, conf)| name.index >= request_index && is_member(conf));
+        let Some((name, conf_state)) = usable else {
+            self.needs_newer_snapshot.set(true);
             // raft-rs repeats the request after this error.
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         };

@@ -18,7 +18,7 @@ use crate::mutants::{self, Mutant};
 /// The most bytes of a member's address.
 pub const ADDRESS_BYTES_MAX: usize = 255;
 /// How many ids are skipped after a recovery: lost entries may have given them to nodes that still run.
-pub const LOST_IDS: u64 = 64;
+pub const IDS_SKIPPED_AFTER_RECOVERY: u64 = 64;
 
 /// The most bytes of a member's metadata, keys and values together.
 pub const METADATA_BYTES_MAX: usize = 4096;
@@ -42,10 +42,10 @@ pub struct Member {
     pub address: String,
     /// Metadata from its application.
     pub metadata: Metadata,
-    /// It has joined by itself, and gets a vote when it has caught up. A later change of its vote clears this.
-    pub seeks_vote: bool,
+    /// The member has joined by itself, and is promoted when it has caught up. A promotion or demotion clears this.
+    pub auto_promote: bool,
     /// Index of the entry at which the member began to leave all other groups, before its removal; 0 if it stays.
-    pub leaves_since: u64,
+    pub leaving_since: u64,
     /// The member had a replica of this group, has none now, and may get one again. So its session stays.
     pub is_former: bool,
 }
@@ -86,7 +86,7 @@ pub enum Change {
     Withdraw(NodeId),
     /// The other changes of this call are for a group other than the first one, and implement this version of its
     /// placement. They are invalid once the group has applied changes for a newer version.
-    Follow(u64),
+    PlacementVersion(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -122,24 +122,24 @@ pub(super) struct WireMember {
     #[prost(btree_map = "string, string", tag = "4")]
     metadata: Metadata,
     #[prost(bool, tag = "5")]
-    seeks_vote: bool,
+    auto_promote: bool,
     #[prost(uint64, tag = "6")]
-    leaves_since: u64,
+    leaving_since: u64,
     #[prost(bool, tag = "7")]
     is_former: bool,
 }
 
 impl WireMember {
     fn new(id: NodeId, member: &Member) -> Self {
-        let Member { identity, address, metadata, seeks_vote, leaves_since, is_former } = member.clone();
+        let Member { identity, address, metadata, auto_promote, leaving_since, is_former } = member.clone();
         let identity = identity.to_le_bytes().to_vec();
-        Self { id, identity, address, metadata, seeks_vote, leaves_since, is_former }
+        Self { id, identity, address, metadata, auto_promote, leaving_since, is_former }
     }
 
-    fn read(self) -> Option<(NodeId, Member)> {
-        let Self { id, identity, address, metadata, seeks_vote, leaves_since, is_former } = self;
+    fn decode_member(self) -> Option<(NodeId, Member)> {
+        let Self { id, identity, address, metadata, auto_promote, leaving_since, is_former } = self;
         let identity = decode_identity(identity)?;
-        Some((id, Member { identity, address, metadata, seeks_vote, leaves_since, is_former }))
+        Some((id, Member { identity, address, metadata, auto_promote, leaving_since, is_former }))
     }
 }
 
@@ -165,7 +165,7 @@ pub fn encode_changes(changes: &[Change], is_guarded: bool) -> Vec<u8> {
             Change::Recover(id) => (6, id, None, false),
             Change::Leave(id) => (7, id, None, false),
             Change::Withdraw(id) => (8, id, None, false),
-            Change::Follow(version) => (9, version, None, false),
+            Change::PlacementVersion(version) => (9, version, None, false),
         };
         let member = member.map(|member| WireMember::new(*id, &member));
         WireChange { kind, id: *id, member, has_metadata: metadata }
@@ -181,7 +181,7 @@ pub fn decode_changes(bytes: &[u8]) -> Option<Vec<Change>> {
     }
     let changes = wire.changes.into_iter().map(|change| {
         let WireChange { kind, id, member, has_metadata } = change;
-        let member = member.map(WireMember::read);
+        let member = member.map(WireMember::decode_member);
         Some(match (kind, member) {
             (1, Some(member)) => Change::AddLearner { id, member: member?.1 },
             (2, None) => Change::Promote(id),
@@ -194,7 +194,7 @@ pub fn decode_changes(bytes: &[u8]) -> Option<Vec<Change>> {
             (6, None) => Change::Recover(id),
             (7, None) => Change::Leave(id),
             (8, None) => Change::Withdraw(id),
-            (9, None) => Change::Follow(id),
+            (9, None) => Change::PlacementVersion(id),
             _ => return None,
         })
     });
@@ -203,12 +203,12 @@ pub fn decode_changes(bytes: &[u8]) -> Option<Vec<Change>> {
 
 /// Ids of removed members, which are never used again. They are stored as intervals, which stay few.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Retired {
+pub struct RetiredIds {
     /// The first and last id of each interval. The intervals ascend, and are never adjacent.
     intervals: Vec<(NodeId, NodeId)>,
 }
 
-impl Retired {
+impl RetiredIds {
     /// Whether `id` was removed.
     pub fn contains(&self, id: NodeId) -> bool {
         self.intervals.iter().any(|(first, last)| (*first..=*last).contains(&id))
@@ -247,12 +247,13 @@ pub struct Membership {
     /// All voters and learners, including those in the outgoing half of a joint configuration.
     pub members: BTreeMap<NodeId, Member>,
     /// Removed ids.
-    pub retired: Retired,
+    pub retired: RetiredIds,
     /// Counts recoveries and removals (rule M3).
     pub incarnation: u64,
     /// Index of the entry that last changed the members.
     pub version: u64,
-    /// The newest version of the group's placement that its changes have followed ([`Change::Follow`]).
+    /// The newest version of the group's placement for which the group has applied changes
+    /// ([`Change::PlacementVersion`]).
     pub placement: u64,
 }
 
@@ -282,15 +283,15 @@ pub enum InvalidChange {
     NotYet(String),
 }
 
-fn never<T>(reason: impl Into<String>) -> Result<T, InvalidChange> {
+fn invalid<T>(reason: impl Into<String>) -> Result<T, InvalidChange> {
     Err(InvalidChange::Never(reason.into()))
 }
 
 /// The effect of changes.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Plan {
+pub struct ChangePlan {
     /// Changes of voters and learners, for raft-rs.
-    pub singles: Vec<ConfChangeSingle>,
+    pub conf_changes: Vec<ConfChangeSingle>,
     /// The ids of the changed members, in the order of the changes.
     pub ids: Vec<NodeId>,
     /// Learners that get a vote.
@@ -311,18 +312,18 @@ pub struct Plan {
     pub is_noop: bool,
 }
 
-impl Plan {
+impl ChangePlan {
     /// Members that are removed.
     pub fn removed(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let removed = self.singles.iter().filter(|single| single.change_type == ConfChangeType::RemoveNode as i32);
+        let removed = self.conf_changes.iter().filter(|single| single.change_type == ConfChangeType::RemoveNode as i32);
         removed.map(|single| single.node_id)
     }
 
     /// The change for raft-rs. Several at once go through a joint configuration. The leader leaves it explicitly: the
     /// entry that raft-rs would append for that is not sent to peers, and is not appended if the leader changes.
     pub fn conf_change(&self, context: Vec<u8>) -> ConfChangeV2 {
-        let mut change = ConfChangeV2 { changes: self.singles.clone(), context, ..Default::default() };
-        if self.singles.len() > 1 || self.is_recovery {
+        let mut change = ConfChangeV2 { changes: self.conf_changes.clone(), context, ..Default::default() };
+        if self.conf_changes.len() > 1 || self.is_recovery {
             change.set_transition(ConfChangeTransition::Explicit);
         }
         change
@@ -337,15 +338,15 @@ impl Membership {
         membership
     }
 
-    /// The founders of a cluster.
-    pub fn founded(voters: &[NodeId], identities: &Identities) -> Self {
+    /// The initial membership of a cluster, which consists of its founders.
+    pub fn from_founders(voters: &[NodeId], identities: &Identities) -> Self {
         let member = |id: &NodeId| Member { identity: identities.get(id).copied().unwrap_or(0), ..Default::default() };
         let members = voters.iter().map(|id| (*id, member(id))).collect();
         Self { members, version: BOOTSTRAP.0, ..Default::default() }
     }
 
     /// The member with this data directory.
-    pub fn of_identity(&self, identity: Identity) -> Option<NodeId> {
+    pub fn find_by_identity(&self, identity: Identity) -> Option<NodeId> {
         let mut members = self.members.iter();
         members.find(|(_, member)| identity != 0 && member.identity == identity).map(|(id, _)| *id)
     }
@@ -365,73 +366,73 @@ impl Membership {
     ///
     /// # Errors
     /// Why they are invalid, in one sentence.
-    pub fn plan(&self, conf: &ConfState, changes: &[Change]) -> Result<Plan, InvalidChange> {
+    pub fn plan(&self, conf: &ConfState, changes: &[Change]) -> Result<ChangePlan, InvalidChange> {
         let (members, placement) = (self.members.clone(), self.placement);
-        let mut plan = Plan { members, placement, is_noop: true, ..Default::default() };
+        let mut plan = ChangePlan { members, placement, is_noop: true, ..Default::default() };
         plan.voters = conf.voters.iter().copied().collect();
         for change in changes {
             let id = self.plan_one(&mut plan, change)?;
             plan.ids.push(id);
         }
-        if !plan.singles.is_empty() && !conf.voters_outgoing.is_empty() {
+        if !plan.conf_changes.is_empty() && !conf.voters_outgoing.is_empty() {
             return Err(InvalidChange::NotYet("another change of the members is still under way".into()));
         }
         if plan.voters.is_empty() {
-            return never("no voter would be left: promote another member first");
+            return invalid("no voter would be left: promote another member first");
         }
         if plan.members.len() > MEMBERS_MAX {
-            return never(format!("a cluster has {MEMBERS_MAX} members at most: remove one first"));
+            return invalid(format!("a cluster has {MEMBERS_MAX} members at most: remove one first"));
         }
         Ok(plan)
     }
 
-    fn plan_one(&self, plan: &mut Plan, change: &Change) -> Result<NodeId, InvalidChange> {
-        let unknown = |id: &NodeId| match self.retired.contains(*id) {
-            true => never(format!("node {id} was removed from this cluster")),
-            false => never(format!("node {id} is not a member of this cluster")),
+    fn plan_one(&self, plan: &mut ChangePlan, change: &Change) -> Result<NodeId, InvalidChange> {
+        let not_a_member = |id: &NodeId| match self.retired.contains(*id) {
+            true => invalid(format!("node {id} was removed from this cluster")),
+            false => invalid(format!("node {id} is not a member of this cluster")),
         };
-        let single = |plan: &mut Plan, id: NodeId, kind: ConfChangeType| {
+        let push_change = |plan: &mut ChangePlan, id: NodeId, kind: ConfChangeType| {
             let mut single = ConfChangeSingle { node_id: id, ..Default::default() };
             single.set_change_type(kind);
-            plan.singles.push(single);
+            plan.conf_changes.push(single);
             plan.is_noop = false;
         };
         match change {
-            Change::AddLearner { id, member } => self.plan_learner(plan, *id, member, single),
+            Change::AddLearner { id, member } => self.plan_learner(plan, *id, member, push_change),
             Change::Update { id, identity, address, metadata } => {
                 if !plan.members.contains_key(id) {
-                    return unknown(id);
+                    return not_a_member(id);
                 }
                 let given = Member { identity: *identity, address: address.clone(), ..Default::default() };
-                update(plan, *id, &given, metadata.as_ref())?;
+                update_member(plan, *id, &given, metadata.as_ref())?;
                 Ok(*id)
             }
             Change::Promote(id) => {
-                let Some(member) = plan.members.get_mut(id) else { return unknown(id) };
+                let Some(member) = plan.members.get_mut(id) else { return not_a_member(id) };
                 if plan.voters.contains(id) {
-                    plan.is_noop &= !std::mem::take(&mut member.seeks_vote);
+                    plan.is_noop &= !std::mem::take(&mut member.auto_promote);
                     return Ok(*id);
                 }
                 if member.is_former || !self.members.contains_key(id) {
-                    return never(format!("node {id} is not a member yet: promote it when it has caught up"));
+                    return invalid(format!("node {id} is not a member yet: promote it when it has caught up"));
                 }
-                if member.leaves_since > 0 {
-                    return never(format!("node {id} is leaving the cluster: add a new member in its place"));
+                if member.leaving_since > 0 {
+                    return invalid(format!("node {id} is leaving the cluster: add a new member in its place"));
                 }
                 if member.identity == 0 {
                     return Err(InvalidChange::NotYet(format!("node {id} has not connected yet: is it running?")));
                 }
-                member.seeks_vote = false;
+                member.auto_promote = false;
                 plan.voters.insert(*id);
                 plan.promoted.push(*id);
-                single(plan, *id, ConfChangeType::AddNode);
+                push_change(plan, *id, ConfChangeType::AddNode);
                 Ok(*id)
             }
             Change::Demote(id) => {
-                let Some(member) = plan.members.get_mut(id) else { return unknown(id) };
-                plan.is_noop &= !std::mem::take(&mut member.seeks_vote);
+                let Some(member) = plan.members.get_mut(id) else { return not_a_member(id) };
+                plan.is_noop &= !std::mem::take(&mut member.auto_promote);
                 if plan.voters.remove(id) {
-                    single(plan, *id, ConfChangeType::AddLearnerNode);
+                    push_change(plan, *id, ConfChangeType::AddLearnerNode);
                 }
                 Ok(*id)
             }
@@ -441,43 +442,44 @@ impl Membership {
                     return Ok(*id);
                 }
                 if !plan.members.contains_key(id) {
-                    return unknown(id);
+                    return not_a_member(id);
                 }
                 if !self.members.contains_key(id) {
-                    return never(format!("node {id} cannot be added and removed in one change"));
+                    return invalid(format!("node {id} cannot be added and removed in one change"));
                 }
                 if plan.members.get_mut(id).is_some_and(|member| std::mem::take(&mut member.is_former)) {
-                    // A former member is neither a voter nor a learner, so raft-rs gets no change. `settle` removes it.
+                    // A former member is neither a voter nor a learner, so raft-rs gets no change. `apply_conf_state`
+                    // removes it.
                     plan.is_noop = false;
                     return Ok(*id);
                 }
                 plan.voters.remove(id);
-                single(plan, *id, ConfChangeType::RemoveNode);
+                push_change(plan, *id, ConfChangeType::RemoveNode);
                 Ok(*id)
             }
             Change::Leave(id) => {
-                let Some(member) = plan.members.get_mut(id) else { return unknown(id) };
-                if member.leaves_since == 0 {
-                    member.seeks_vote = false;
+                let Some(member) = plan.members.get_mut(id) else { return not_a_member(id) };
+                if member.leaving_since == 0 {
+                    member.auto_promote = false;
                     plan.leaving.push(*id);
                     plan.is_noop = false;
                 }
                 if plan.voters.remove(id) {
-                    single(plan, *id, ConfChangeType::AddLearnerNode);
+                    push_change(plan, *id, ConfChangeType::AddLearnerNode);
                 }
                 Ok(*id)
             }
             Change::Withdraw(id) => {
-                let Some(member) = plan.members.get_mut(id) else { return unknown(id) };
+                let Some(member) = plan.members.get_mut(id) else { return not_a_member(id) };
                 if !std::mem::replace(&mut member.is_former, true) {
                     plan.voters.remove(id);
-                    single(plan, *id, ConfChangeType::RemoveNode);
+                    push_change(plan, *id, ConfChangeType::RemoveNode);
                 }
                 Ok(*id)
             }
-            Change::Follow(version) => {
+            Change::PlacementVersion(version) => {
                 if *version < self.placement {
-                    return never("the replicas of the group have moved meanwhile");
+                    return invalid("the replicas of the group have moved meanwhile");
                 }
                 plan.is_noop &= *version == plan.placement;
                 (plan.placement, plan.is_of_other_group) = (*version, true);
@@ -485,14 +487,14 @@ impl Membership {
             }
             Change::Recover(id) => {
                 if !plan.members.contains_key(id) {
-                    return unknown(id);
+                    return not_a_member(id);
                 }
                 if plan.voters.insert(*id) {
-                    single(plan, *id, ConfChangeType::AddNode);
+                    push_change(plan, *id, ConfChangeType::AddNode);
                 }
                 for other in self.members.keys().filter(|other| *other != id) {
                     plan.voters.remove(other);
-                    single(plan, *other, ConfChangeType::RemoveNode);
+                    push_change(plan, *other, ConfChangeType::RemoveNode);
                 }
                 // All other members are removed, including those whose replica has moved away.
                 plan.members.values_mut().for_each(|member| member.is_former = false);
@@ -504,83 +506,88 @@ impl Membership {
 
     fn plan_learner(
         &self,
-        plan: &mut Plan,
+        plan: &mut ChangePlan,
         id: NodeId,
         member: &Member,
-        single: impl Fn(&mut Plan, NodeId, ConfChangeType),
+        push_change: impl Fn(&mut ChangePlan, NodeId, ConfChangeType),
     ) -> Result<NodeId, InvalidChange> {
-        if let Some(known) = self.of_identity(member.identity) {
+        if let Some(known) = self.find_by_identity(member.identity) {
             if id != 0 && id != known {
-                return never(format!("this data directory is node {known}'s: it cannot be node {id} as well"));
+                return invalid(format!("this data directory is node {known}'s: it cannot be node {id} as well"));
             }
-            update(plan, known, member, Some(&member.metadata))?;
-            self.readmit(plan, known, single);
+            update_member(plan, known, member, Some(&member.metadata))?;
+            self.readmit(plan, known, push_change);
             return Ok(known);
         }
         let id = if id == 0 { self.next_id().max(plan.members.keys().next_back().map_or(0, |id| id + 1)) } else { id };
         if id >= CLIENT_BIT {
-            return never("a member has the highest possible id, so no id follows it: give the new node one");
+            return invalid("a member has the highest possible id, so no id follows it: give the new node one");
         }
         if self.retired.contains(id) && !mutants::on(Mutant::ReuseId) {
-            return never(format!(
+            return invalid(format!(
                 "node {id} was removed from this cluster, and an id is never used again: choose another one"
             ));
         }
         if plan.members.contains_key(&id) {
             // The caller may repeat the call because the answer was lost.
-            update(plan, id, member, Some(&member.metadata))?;
-            self.readmit(plan, id, single);
+            update_member(plan, id, member, Some(&member.metadata))?;
+            self.readmit(plan, id, push_change);
             return Ok(id);
         }
         plan.members.insert(id, member.clone());
-        single(plan, id, ConfChangeType::AddLearnerNode);
+        push_change(plan, id, ConfChangeType::AddLearnerNode);
         Ok(id)
     }
 
     /// If member `id` had a replica before, makes it a learner again. It continues with its old log (rule G4).
-    fn readmit(&self, plan: &mut Plan, id: NodeId, single: impl Fn(&mut Plan, NodeId, ConfChangeType)) {
+    fn readmit(
+        &self,
+        plan: &mut ChangePlan,
+        id: NodeId,
+        push_change: impl Fn(&mut ChangePlan, NodeId, ConfChangeType),
+    ) {
         if plan.members.get_mut(&id).is_some_and(|member| std::mem::take(&mut member.is_former)) {
-            single(plan, id, ConfChangeType::AddLearnerNode);
+            push_change(plan, id, ConfChangeType::AddLearnerNode);
         }
     }
 
-    /// The entry at `index` has applied `plan`, and `conf` has the new voters and learners. Returns removed members.
-    pub fn take(&mut self, plan: Plan, conf: &ConfState, index: u64) -> Vec<NodeId> {
+    /// Applies `plan` for the entry at `index`. `conf` has the new voters and learners. Returns removed members.
+    pub fn apply_plan(&mut self, plan: ChangePlan, conf: &ConfState, index: u64) -> Vec<NodeId> {
         if plan.is_noop {
             return Vec::new();
         }
         if plan.is_recovery && !plan.is_of_other_group {
             // The cluster chooses only higher ids from now on.
-            self.retired.insert(self.next_id().saturating_add(LOST_IDS - 1));
+            self.retired.insert(self.next_id().saturating_add(IDS_SKIPPED_AFTER_RECOVERY - 1));
         }
         (self.members, self.placement) = (plan.members, plan.placement);
         for id in plan.leaving {
-            self.members.entry(id).and_modify(|member| member.leaves_since = index);
+            self.members.entry(id).and_modify(|member| member.leaving_since = index);
         }
         if plan.is_recovery && !mutants::on(Mutant::RecoverKeepsIncarnation) {
             self.incarnation = (self.recoveries() + 1) << RECOVERY_SHIFT;
         }
-        self.settle(conf, index)
+        self.apply_conf_state(conf, index)
     }
 
     /// The entry at `index` has made `conf` the voters and learners. Removes and returns the members that are not in
     /// `conf`, except those with [`Member::is_former`].
-    pub fn settle(&mut self, conf: &ConfState, index: u64) -> Vec<NodeId> {
+    pub fn apply_conf_state(&mut self, conf: &ConfState, index: u64) -> Vec<NodeId> {
         self.version = index;
         let parts = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
         let stays = |id: &NodeId| parts.iter().any(|ids| ids.contains(id));
-        let gone = self.members.iter().filter(|(id, member)| !stays(id) && !member.is_former).map(|(id, _)| *id);
-        let gone = gone.collect::<Vec<_>>();
-        for id in &gone {
+        let removed = self.members.iter().filter(|(id, member)| !stays(id) && !member.is_former).map(|(id, _)| *id);
+        let removed = removed.collect::<Vec<_>>();
+        for id in &removed {
             self.members.remove(id);
             self.retired.insert(*id);
         }
-        self.incarnation += u64::from(!gone.is_empty());
-        gone
+        self.incarnation += u64::from(!removed.is_empty());
+        removed
     }
 
     /// Encodes the membership for a snapshot.
-    pub fn stored(&self) -> StoredMembership {
+    pub fn to_stored(&self) -> StoredMembership {
         StoredMembership {
             members: self.members.iter().map(|(id, member)| WireMember::new(*id, member)).collect(),
             retired: self.retired.intervals.iter().flat_map(|(first, last)| [*first, *last]).collect(),
@@ -590,43 +597,53 @@ impl Membership {
         }
     }
 
-    /// Decodes [`Self::stored`]; `None` if it is invalid.
+    /// Decodes [`Self::to_stored`]; `None` if it is invalid.
     pub fn from_stored(stored: StoredMembership) -> Option<Self> {
         let pairs = stored.retired.chunks(2);
         let intervals = pairs.map(|pair| Some((*pair.first()?, *pair.get(1)?))).collect::<Option<Vec<_>>>()?;
-        let sound = intervals.iter().all(|(first, last)| first <= last);
-        if !sound || !intervals.windows(2).all(|pair| pair[0].1 < pair[1].0) {
+        let are_ordered = intervals.iter().all(|(first, last)| first <= last);
+        if !are_ordered || !intervals.windows(2).all(|pair| pair[0].1 < pair[1].0) {
             return None;
         }
-        let members = stored.members.into_iter().map(WireMember::read).collect::<Option<BTreeMap<_, _>>>()?;
+        let members = stored.members.into_iter().map(WireMember::decode_member).collect::<Option<BTreeMap<_, _>>>()?;
         let StoredMembership { incarnation, version, placement, .. } = stored;
-        Some(Self { members, retired: Retired { intervals }, incarnation, version, placement })
+        Some(Self { members, retired: RetiredIds { intervals }, incarnation, version, placement })
     }
 
     /// A digest of all members.
     #[cfg(feature = "sim")]
     pub fn digest(&self) -> u64 {
-        use super::core::fold;
-        let text = |digest, text: &str| text.bytes().fold(digest, |digest, byte| fold(digest, u64::from(byte)));
-        let mut digest = fold(self.incarnation, self.version.wrapping_add(self.placement << 32));
-        // The members count only after their first change, because the founders' identities are not in the log.
+        use super::core::mix_digest;
+        let text = |digest, text: &str| text.bytes().fold(digest, |digest, byte| mix_digest(digest, u64::from(byte)));
+        let mut digest = mix_digest(self.incarnation, self.version.wrapping_add(self.placement << 32));
+        // The digest includes the members only after their first change, because the founders' identities are not in
+        // the log.
         for (id, member) in self.members.iter().filter(|_| self.version > BOOTSTRAP.0) {
-            digest = fold(fold(fold(digest, *id), member.identity as u64), (member.identity >> 64) as u64);
-            digest = text(fold(digest, member.leaves_since + u64::from(member.is_former)), &member.address);
+            digest =
+                mix_digest(mix_digest(mix_digest(digest, *id), member.identity as u64), (member.identity >> 64) as u64);
+            digest = text(mix_digest(digest, member.leaving_since + u64::from(member.is_former)), &member.address);
             digest = member.metadata.iter().fold(digest, |digest, (key, value)| text(text(digest, key), value));
         }
-        self.retired.intervals.iter().fold(digest, |digest, (first, last)| fold(fold(digest, *first), *last))
+        self.retired
+            .intervals
+            .iter()
+            .fold(digest, |digest, (first, last)| mix_digest(mix_digest(digest, *first), *last))
     }
 }
 
 /// Updates a member with the given details.
-fn update(plan: &mut Plan, id: NodeId, given: &Member, metadata: Option<&Metadata>) -> Result<(), InvalidChange> {
+fn update_member(
+    plan: &mut ChangePlan,
+    id: NodeId,
+    given: &Member,
+    metadata: Option<&Metadata>,
+) -> Result<(), InvalidChange> {
     let Some(member) = plan.members.get_mut(&id) else { return Ok(()) };
     let mut after = member.clone();
     if given.identity != 0 {
         let is_another = member.identity != 0 && member.identity != given.identity;
         if is_another && !mutants::on(Mutant::BindAnyIdentity) {
-            return never(format!(
+            return invalid(format!(
                 "node {id} is a member with another data directory: a wiped or replaced disk cannot come back under its old \
                  id; remove it, and add a new member"
             ));
@@ -662,7 +679,7 @@ pub fn check_changes(changes: &[Change]) -> Result<(), String> {
             | Change::Recover(id)
             | Change::Leave(id)
             | Change::Withdraw(id) => (*id, "", None),
-            Change::Follow(_) => continue,
+            Change::PlacementVersion(_) => continue,
         };
         if id == 0 && !matches!(change, Change::AddLearner { .. }) {
             return Err("a node's id is at least 1".into());

@@ -54,22 +54,22 @@ mod watches;
 
 use raft::eraftpb::Message;
 
-pub use self::admission::Refused;
-pub use self::application_queue::{AppliedBatch, HandOut, Marker};
+pub use self::admission::DropReason;
+pub use self::application_queue::{ApplicationStep, AppliedBatch, SnapshotMarker};
 pub use self::applier::Origin;
 pub use self::calls::Waiter as Reader;
 pub use self::core::{
-    lets_rest, preferred_leader, Engine, EngineSettings, EngineStatus, Opening, PeerProgress, Volume,
+    lets_leader_rest, preferred_leader, Engine, EngineSettings, EngineStatus, InitialState, PeerProgress, ReplicaUsage,
 };
 #[cfg(feature = "sim")]
-pub use self::core::{Cursors, Follower, Sizes};
-pub use self::persist::Persist;
+pub use self::core::{EngineProgress, EngineSizes, FollowerIndexes};
+pub use self::persist::PersistRequest;
 pub use self::proposals::FORWARDED_BYTES_MAX;
-pub use self::replicated::Replicated;
-pub use self::session::{SessionFigures, WINDOW};
+pub use self::replicated::ReplicatedState;
+pub use self::session::{SessionStatus, WINDOW};
 pub use self::snapshots::SnapshotPolicy;
 pub use self::time::Now;
-pub use self::watches::Until;
+pub use self::watches::WatchUntil;
 pub use crate::ids::{GroupId, NodeId, Token, FIRST_GROUP};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
@@ -78,7 +78,7 @@ use coordination::ClaimAnswer;
 
 /// The engine's part of a snapshot, which is its replicated state.
 pub mod snapshot {
-    pub use super::replicated::{MetaError, Replicated as Meta};
+    pub use super::replicated::{MetaError, ReplicatedState as Meta};
 }
 
 /// Index and term of the empty snapshot with which every log begins (rule M1).
@@ -99,7 +99,7 @@ pub enum Effect {
         message: Box<Message>,
     },
     /// Write this to the log, after all earlier writes. Then call [`Engine::handle_persisted`].
-    Persist(Persist),
+    Persist(PersistRequest),
     /// Send this command to the leader.
     Forward {
         /// The leader.
@@ -117,9 +117,9 @@ pub enum Effect {
     /// A call of the application has ended.
     Ended(Token, CallEnd),
     /// Ends a proposal that was applied, but whose result is lost ([`Failure::AppliedWithoutResult`]). Report this at
-    /// the deadline, or earlier once the application has been handed all entries through `index`: the caller then finds
-    /// the proposal's effect in the state.
-    Overtaken {
+    /// the deadline, or earlier once all entries through `index` have been delivered to the application: the caller
+    /// then finds the proposal's effect in the state.
+    AppliedWithoutResult {
         /// The call.
         token: Token,
         /// The proposal was applied at this index or before.
@@ -139,7 +139,7 @@ impl Effect {
     /// The call that this effect ends, if any.
     pub fn caller(&self) -> Option<Token> {
         match self {
-            Self::Ended(token, _) | Self::Overtaken { token, .. } => Some(*token),
+            Self::Ended(token, _) | Self::AppliedWithoutResult { token, .. } => Some(*token),
             Self::Send(_)
             | Self::SendSnapshot { .. }
             | Self::Persist(_)
@@ -151,11 +151,12 @@ impl Effect {
         }
     }
 
-    /// The call that this effect ends, and how it ended for a caller that does not wait for the application.
+    /// The call that this effect ends, and its outcome. Use this for callers that do not wait until the application has
+    /// applied the log.
     pub fn into_end(self) -> Option<(Token, CallEnd)> {
         match self {
             Self::Ended(token, end) => Some((token, end)),
-            Self::Overtaken { token, index, .. } => {
+            Self::AppliedWithoutResult { token, index, .. } => {
                 Some((token, CallEnd::Failed(Failure::AppliedWithoutResult { index })))
             }
             _ => None,
@@ -168,7 +169,7 @@ impl Effect {
 pub enum CallEnd {
     /// The call failed.
     Failed(Failure),
-    /// This is the read index of a barrier. The call ends once the application has applied it.
+    /// The read index of a read barrier. The call ends once the application has applied it.
     Barrier(u64),
     /// A snapshot of this index is durable, and a restart begins with it. The log is compacted up to it, except for the
     /// last entries, which stay for followers.
@@ -222,7 +223,7 @@ pub enum RetryAdvice {
 
 /// A committed command for the application's state machine.
 #[derive(Clone, Debug)]
-pub struct Applied {
+pub struct AppliedCommand {
     /// Its index in the log.
     pub index: u64,
     /// The term in which it was appended.

@@ -16,7 +16,7 @@ use crate::storage::{GroupState, GroupWrite};
 
 /// One write of the persist thread.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Persist {
+pub struct PersistRequest {
     /// The Ready's number, for [`PersistQueue::mark_durable`].
     pub number: u64,
     /// Entries to append.
@@ -31,7 +31,7 @@ pub struct Persist {
     pub sync: bool,
 }
 
-impl Persist {
+impl PersistRequest {
     /// The first write of a group whose log is [`GroupState::bootstrap`].
     pub fn bootstrap() -> Self {
         let GroupState { truncated, hard_state, .. } = GroupState::bootstrap();
@@ -40,7 +40,7 @@ impl Persist {
 
     /// Converts this write into the part of a batch that belongs to `group`.
     pub fn into_write(self, group: GroupId) -> GroupWrite {
-        let name = self.snapshot.map(|name| (snapshot::RECORD.to_vec(), name.encode_to_vec()));
+        let name = self.snapshot.map(|name| (snapshot::SNAPSHOT_RECORD_KEY.to_vec(), name.encode_to_vec()));
         GroupWrite {
             group,
             truncated: self.truncated,
@@ -68,8 +68,8 @@ pub struct PersistQueue {
 impl PersistQueue {
     /// Adds a Ready that the engine has taken from raft-rs. Its `messages` are sent when it and all earlier ones are
     /// durable.
-    pub fn push(&mut self, number: u64, writes: bool, messages: Vec<Message>) {
-        let is_durable = !writes || mutants::on(Mutant::AcknowledgeBeforeFsync);
+    pub fn push(&mut self, number: u64, has_data: bool, messages: Vec<Message>) {
+        let is_durable = !has_data || mutants::on(Mutant::AcknowledgeBeforeFsync);
         self.slots.push_back(PendingReady { number, is_durable, messages });
     }
 

@@ -15,16 +15,16 @@ use crate::mutants::{self, Mutant};
 
 mod window;
 
-use window::{Attempt, Pending, Window};
+use window::{Attempt, NumberedProposal, Window};
 
 /// The most bytes that are forwarded to the leader and not applied. Further commands wait here, not in the connection.
 pub const FORWARDED_BYTES_MAX: usize = 16 << 20;
 
 /// A leader without room for more commands.
 #[derive(Clone, Copy, Debug)]
-struct Full {
+struct FullLeader {
     leader: NodeId,
-    /// The leader sends a message when it has room. In case that is lost, the next attempt is at this tick.
+    /// The tick of the next attempt, in case the leader's message that it has room again is lost.
     until: u64,
 }
 
@@ -36,7 +36,7 @@ pub struct Proposals {
     waiting: VecDeque<(Waiter, Command)>,
     /// A command was refused: all commands wait for the next tick, so that two nodes do not exchange refusals without a
     /// pause.
-    pub is_held: bool,
+    pub is_paused: bool,
     /// Proposals refused because there was no room for another idempotency key.
     pub key_refusals: u64,
     /// How often this node, as the leader, refused commands because too many bytes were uncommitted.
@@ -47,7 +47,7 @@ pub struct Proposals {
     pub reproposals: u64,
     ticks: u64,
     election_ticks: u64,
-    full: Option<Full>,
+    full_leader: Option<FullLeader>,
     /// Times in a row that the leader had no room.
     full_count: u32,
     /// The reason of the leader's last permanent refusal of a command, such as that the command is too long.
@@ -93,7 +93,7 @@ impl Proposals {
         self.window.numbers().end - self.window.floor >= WINDOW
     }
 
-    /// Whether proposals wait for a number until the oldest one has ended.
+    /// Whether the window is full, so that new proposals wait for a number until the oldest proposal has ended.
     pub fn is_blocked(&self) -> bool {
         !self.waiting.is_empty() && self.is_window_full()
     }
@@ -105,7 +105,7 @@ impl Proposals {
         let floor = self.window.floor;
         let first = self.window.get(floor);
         if first.is_some_and(|first| first.command.is_membership() && !first.may_be_in_a_log()) {
-            if let Some(Pending { token, deadline_ns, command, .. }) = self.window.take(floor) {
+            if let Some(NumberedProposal { token, deadline_ns, command, .. }) = self.window.take(floor) {
                 self.window.raise_floor();
                 self.admit(Waiter { token, deadline_ns }, command);
             }
@@ -113,17 +113,17 @@ impl Proposals {
     }
 
     /// Whether the deadline of a change of the members has passed.
-    pub fn has_late_change(&self, now_ns: u64) -> bool {
+    pub fn has_expired_change(&self, now_ns: u64) -> bool {
         self.window.iter().any(|pending| pending.deadline_ns <= now_ns && pending.command.is_membership())
     }
 
-    pub fn due(&self) -> usize {
+    pub fn due_count(&self) -> usize {
         self.window.due
     }
 
     /// Number of proposals that the application waits for.
     #[cfg(feature = "sim")]
-    pub fn len_of_application(&self) -> usize {
+    pub fn application_count(&self) -> usize {
         let window = self.window.iter().map(|pending| pending.token);
         let tokens = window.chain(self.waiting.iter().map(|(waiter, _)| waiter.token));
         tokens.filter(|token| token & crate::ids::DRIVER_TOKEN == 0).count()
@@ -141,22 +141,22 @@ impl Proposals {
     /// A tick has passed. An attempt can be lost, for example on a connection that was replaced. So an unanswered
     /// attempt is repeated after two election timeouts, then after four, and so on. An answer resets the interval.
     pub fn tick(&mut self) {
-        self.is_held = false;
+        self.is_paused = false;
         self.ticks += 1;
         if self.ticks >= self.window.next_retry {
             let now = self.ticks;
-            let is_paused = |attempt| matches!(attempt, Attempt::Refused { retry, .. } if retry <= now);
-            for number in self.window.numbers_where(is_paused) {
+            let is_pause_over = |attempt| matches!(attempt, Attempt::Refused { retry, .. } if retry <= now);
+            for number in self.window.numbers_where(is_pause_over) {
                 self.window.replace(number, Attempt::Due);
             }
-            let is_late = |attempt| matches!(attempt, Attempt::Forwarded { retry, .. } if retry <= now);
-            self.window.make_due(is_late, |late| late + 1);
-            let is_given_up = |attempt| matches!(attempt, Attempt::Barred { until } if until <= now);
+            let is_unanswered = |attempt| matches!(attempt, Attempt::Forwarded { retry, .. } if retry <= now);
+            self.window.make_due(is_unanswered, |unanswered| unanswered + 1);
+            let is_given_up = |attempt| matches!(attempt, Attempt::RefusedPermanently { until } if until <= now);
             for number in self.window.numbers_where(is_given_up) {
-                self.end(number);
+                self.fail_refused(number);
             }
             self.raise_floor();
-            self.window.find_next_retry();
+            self.window.update_next_retry();
         }
         self.admit_waiting();
     }
@@ -165,11 +165,11 @@ impl Proposals {
     /// `None` if that is this node. Forwarding stops while more than [`FORWARDED_BYTES_MAX`] bytes of forwarded
     /// commands have no outcome.
     pub fn send_due(&mut self, to: Option<NodeId>, term: u64, mut send: impl FnMut(Command) -> bool) {
-        let is_full = self.full.is_some_and(|full| to == Some(full.leader) && self.ticks < full.until);
+        let is_full = self.full_leader.is_some_and(|full| to == Some(full.leader) && self.ticks < full.until);
         if self.window.due == 0 || is_full {
             return;
         }
-        self.full = None;
+        self.full_leader = None;
         let floor = self.window.floor;
         while to.is_none() || self.window.forwarded_bytes <= FORWARDED_BYTES_MAX {
             let Some((number, pending)) = self.window.next_due() else { return };
@@ -183,7 +183,7 @@ impl Proposals {
             }
             self.reproposals += u64::from(pending.may_be_in_a_log());
             pending.attempts = pending.attempts.saturating_add(1);
-            let retry = self.ticks + ((2 * self.election_ticks) << pending.late.min(8));
+            let retry = self.ticks + ((2 * self.election_ticks) << pending.unanswered_in_a_row.min(8));
             let attempt = to.map_or(Attempt::Appended { term }, |to| Attempt::Forwarded { to, term, retry });
             self.window.replace(number, attempt);
         }
@@ -195,22 +195,22 @@ impl Proposals {
             let pending = self.window.get(number).filter(|pending| pending.attempt == Attempt::Due);
             if let Some(pending) = pending.filter(|pending| pending.command.exceeds(max_entry_bytes)) {
                 self.final_refusal = reason(&pending.command);
-                self.refuse_for_good(number);
+                self.refuse_permanently(number);
             }
         }
         self.raise_floor();
     }
 
     /// The leader refused this command for good: ends its proposal, unless an earlier attempt may be in a log.
-    fn refuse_for_good(&mut self, number: u64) {
+    fn refuse_permanently(&mut self, number: u64) {
         let until = self.ticks + 2 * self.election_ticks;
-        self.window.replace(number, Attempt::Barred { until });
+        self.window.replace(number, Attempt::RefusedPermanently { until });
         if self.window.get(number).is_some_and(|pending| !pending.may_be_in_a_log()) {
-            self.end(number);
+            self.fail_refused(number);
         }
     }
 
-    fn end(&mut self, number: u64) {
+    fn fail_refused(&mut self, number: u64) {
         let Some(pending) = self.window.take(number) else { return };
         let reason = self.final_refusal.clone();
         let failure = match pending.may_be_in_a_log() {
@@ -226,67 +226,69 @@ impl Proposals {
     }
 
     /// The leader has changed. The new leader may accept commands that the old one refused.
-    pub fn leader_changed(&mut self) {
-        (self.is_held, self.full, self.full_count) = (false, None, 0);
-        self.window
-            .make_due(|attempt| matches!(attempt, Attempt::Refused { .. } | Attempt::Barred { .. }), |late| late);
+    pub fn handle_leader_change(&mut self) {
+        (self.is_paused, self.full_leader, self.full_count) = (false, None, 0);
+        self.window.make_due(
+            |attempt| matches!(attempt, Attempt::Refused { .. } | Attempt::RefusedPermanently { .. }),
+            |unanswered| unanswered,
+        );
     }
 
     /// The first entry of `term` is applied here. Commands that an earlier leader appended are in the log before it, or
     /// will never be committed (leader completeness, Raft paper 5.4): those without an outcome need another attempt.
-    pub fn term_began(&mut self, term: u64) {
+    pub fn handle_new_term(&mut self, term: u64) {
         let is_lost = |attempt| match attempt {
             Attempt::Appended { term: sent } | Attempt::Forwarded { term: sent, .. } => sent < term,
-            Attempt::Due | Attempt::Refused { .. } | Attempt::Barred { .. } => false,
+            Attempt::Due | Attempt::Refused { .. } | Attempt::RefusedPermanently { .. } => false,
         };
         self.window.make_due(is_lost, |_| 0);
     }
 
     /// The connection to `peer` has ended: forwarded commands may be lost.
-    pub fn route_lost(&mut self, peer: NodeId) {
+    pub fn handle_disconnected(&mut self, peer: NodeId) {
         if mutants::on(Mutant::LostMeansRefused) {
             for number in self.window.numbers() {
-                self.refused(self.own.boot, number, peer, RetryAdvice::Later);
+                self.handle_refusal(self.own.boot, number, peer, RetryAdvice::Later);
             }
         }
-        self.full.take_if(|full| full.leader == peer);
+        self.full_leader.take_if(|full| full.leader == peer);
         let is_lost = |attempt| match attempt {
             Attempt::Forwarded { to: other, .. } | Attempt::Refused { by: other, .. } => other == peer,
-            Attempt::Due | Attempt::Appended { .. } | Attempt::Barred { .. } => false,
+            Attempt::Due | Attempt::Appended { .. } | Attempt::RefusedPermanently { .. } => false,
         };
         self.window.make_due(is_lost, |_| 0);
     }
 
     /// The leader refused a command and appended nothing. The refusal may answer an earlier attempt of the same
     /// command. Each attempt is refused at most once.
-    pub fn refused(&mut self, boot: u64, number: u64, by: NodeId, advice: RetryAdvice) {
+    pub fn handle_refusal(&mut self, boot: u64, number: u64, by: NodeId, advice: RetryAdvice) {
         if boot != self.own.boot {
             return;
         }
         let (now, pause_max) = (self.ticks, 8 * self.election_ticks);
         let Some(pending) = self.window.get(number) else { return };
-        pending.refused = (pending.refused + 1).min(pending.attempts);
+        pending.refused_attempts = (pending.refused_attempts + 1).min(pending.attempts);
         match pending.attempt {
             Attempt::Forwarded { to, .. } if to == by => {}
-            Attempt::Barred { .. } if !pending.may_be_in_a_log() => {
-                self.end(number);
+            Attempt::RefusedPermanently { .. } if !pending.may_be_in_a_log() => {
+                self.fail_refused(number);
                 return self.raise_floor();
             }
             _ => return,
         }
-        pending.late = 0;
+        pending.unanswered_in_a_row = 0;
         match advice {
             RetryAdvice::Never => {
-                self.refuse_for_good(number);
+                self.refuse_permanently(number);
                 self.raise_floor();
             }
-            // `full` stops all attempts to this leader.
+            // `full_leader` stops all attempts to this leader.
             RetryAdvice::WhenRoom => self.window.replace(number, Attempt::Due),
             RetryAdvice::Later | RetryAdvice::Now => {
-                let pause = (1_u64 << pending.refusals.min(16)).min(pause_max);
+                let pause = (1_u64 << pending.refusals_in_a_row.min(16)).min(pause_max);
                 // The leader holds a change of the members for a while before refusing it, so the pause need not grow
                 // for such a change.
-                pending.refusals += u32::from(!pending.command.is_membership());
+                pending.refusals_in_a_row += u32::from(!pending.command.is_membership());
                 self.window.replace(number, Attempt::Refused { by, retry: now + pause });
             }
         }
@@ -296,26 +298,26 @@ impl Proposals {
         reason.clone_into(&mut self.final_refusal);
     }
 
-    /// `leader` has no room. It sends a message when it has.
-    pub fn set_full(&mut self, leader: NodeId) {
-        if self.full.is_some_and(|full| full.leader == leader && self.ticks < full.until) {
+    /// Records that `leader` has no room for commands. It sends a message when it has room again.
+    pub fn set_leader_full(&mut self, leader: NodeId) {
+        if self.full_leader.is_some_and(|full| full.leader == leader && self.ticks < full.until) {
             // The answer to another command that was sent at the same time.
             return;
         }
         let until = self.ticks + ((2 * self.election_ticks) << self.full_count.min(4));
         self.full_count += 1;
-        self.full = Some(Full { leader, until });
+        self.full_leader = Some(FullLeader { leader, until });
     }
 
     /// `leader` has room again.
-    pub fn set_room(&mut self, leader: NodeId) {
-        if self.full.take_if(|full| full.leader == leader).is_some() {
+    pub fn set_leader_has_room(&mut self, leader: NodeId) {
+        if self.full_leader.take_if(|full| full.leader == leader).is_some() {
             self.full_count = 0;
         }
     }
 
-    /// This node, as the leader, has appended none of these commands.
-    pub fn not_appended(&mut self, numbers: &[u64]) {
+    /// Makes these commands due again, because this node, as the leader, did not append them.
+    pub fn requeue(&mut self, numbers: &[u64]) {
         for &number in numbers {
             self.window.set_due(number, 1, 0);
         }
@@ -325,14 +327,14 @@ impl Proposals {
     /// This node, as the leader, refuses its own command for good.
     pub fn refuse_own(&mut self, number: u64, reason: &str) {
         self.set_final_refusal(reason);
-        self.not_appended(&[number]);
-        self.refuse_for_good(number);
+        self.requeue(&[number]);
+        self.refuse_permanently(number);
         self.raise_floor();
     }
 
     /// A command is applied here. If this start of the node proposed it, ends the proposal and returns its token and
     /// deadline.
-    pub fn applied(&mut self, header: &Header) -> Option<(Token, u64)> {
+    pub fn take_applied(&mut self, header: &Header) -> Option<(Token, u64)> {
         let origin = Origin { id: header.origin, boot: header.boot, nonce: header.nonce };
         if origin != self.own {
             return None;
@@ -345,7 +347,7 @@ impl Proposals {
     /// A snapshot was installed. Calls `ended` for proposals that it contains: they are never applied here (rule S5).
     /// The leader refuses the proposals of a follower that waits for a snapshot, so refused proposals get another
     /// attempt.
-    pub fn installed(&mut self, sessions: &Sessions, mut ended: impl FnMut(Token, u64, &Command)) {
+    pub fn handle_snapshot_installed(&mut self, sessions: &Sessions, mut ended: impl FnMut(Token, u64, &Command)) {
         if sessions.start_of(self.own.id) != Some((self.own.boot, self.own.nonce)) {
             return;
         }
@@ -356,7 +358,7 @@ impl Proposals {
                 }
             }
         }
-        self.window.make_due(|attempt| matches!(attempt, Attempt::Refused { .. }), |late| late);
+        self.window.make_due(|attempt| matches!(attempt, Attempt::Refused { .. }), |unanswered| unanswered);
         self.raise_floor();
     }
 
@@ -369,22 +371,23 @@ impl Proposals {
         self.next_deadline_ns
     }
 
-    /// Ends proposals whose deadline has passed. The floor passes their numbers, so replicas skip later copies.
+    /// Ends proposals whose deadline has passed. The floor (the lowest pending number) rises above their numbers, so
+    /// replicas skip later copies.
     pub fn expire(
         &mut self,
         now_ns: u64,
         unsent_reason: impl Fn(&Command) -> String,
-        late: impl Fn(&Command) -> Failure,
+        timeout_failure: impl Fn(&Command) -> Failure,
         failed: &mut impl FnMut(Token, Failure),
     ) {
         if now_ns < self.next_deadline_ns || mutants::on(Mutant::IgnoreDeadlines) {
             return;
         }
-        self.fail(
+        self.fail_where(
             |_, deadline_ns| deadline_ns <= now_ns,
             failed,
-            |in_a_log, command| match in_a_log {
-                true => late(command),
+            |may_be_in_a_log, command| match may_be_in_a_log {
+                true => timeout_failure(command),
                 false => Failure::TimedOutUnsent { reason: unsent_reason(command) },
             },
         );
@@ -395,36 +398,36 @@ impl Proposals {
 
     /// Drops the proposals that no caller waits for any more, and reports no outcome.
     pub fn abandon(&mut self, is_abandoned: impl Fn(Token) -> bool) {
-        self.fail(|token, _| is_abandoned(token), &mut |_, _| {}, |_, _| Failure::TimedOut);
+        self.fail_where(|token, _| is_abandoned(token), &mut |_, _| {}, |_, _| Failure::TimedOut);
     }
 
     /// The node closes: fails all proposals.
     pub fn close(&mut self, failed: &mut impl FnMut(Token, Failure)) {
-        self.fail(
+        self.fail_where(
             |_, _| true,
             failed,
-            |in_a_log, _| match in_a_log {
+            |may_be_in_a_log, _| match may_be_in_a_log {
                 true => Failure::Closed,
                 false => Failure::ClosedUnsent,
             },
         );
     }
 
-    fn fail(
+    fn fail_where(
         &mut self,
-        which: impl Fn(Token, u64) -> bool,
+        should_fail: impl Fn(Token, u64) -> bool,
         failed: &mut impl FnMut(Token, Failure),
         failure: impl Fn(bool, &Command) -> Failure,
     ) {
         for number in self.window.numbers() {
-            if self.window.get(number).is_some_and(|pending| which(pending.token, pending.deadline_ns)) {
+            if self.window.get(number).is_some_and(|pending| should_fail(pending.token, pending.deadline_ns)) {
                 if let Some(pending) = self.window.take(number) {
                     failed(pending.token, failure(pending.may_be_in_a_log(), &pending.command));
                 }
             }
         }
         self.waiting.retain(|(waiter, command)| {
-            let keep = !which(waiter.token, waiter.deadline_ns);
+            let keep = !should_fail(waiter.token, waiter.deadline_ns);
             if !keep {
                 failed(waiter.token, failure(false, command));
             }

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use super::NodeId;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Quorum {
+pub struct VoterReachability {
     pub voters: BTreeSet<NodeId>,
     reached: BTreeSet<NodeId>,
 }
 
-impl Quorum {
+impl VoterReachability {
     /// Calls `is_reached` for each of these voters.
     pub fn of(voters: impl Iterator<Item = NodeId>, is_reached: impl Fn(NodeId) -> bool) -> Self {
         let voters = voters.collect::<BTreeSet<_>>();
@@ -18,22 +18,22 @@ impl Quorum {
         Self { voters, reached }
     }
 
-    pub fn reached(&self) -> usize {
+    pub fn reached_count(&self) -> usize {
         self.reached.len()
     }
 
-    pub fn is_majority(&self) -> bool {
+    pub fn has_majority(&self) -> bool {
         self.reached.len() > self.voters.len() / 2
     }
 
     /// The reason for refusing a change from these voters to `after`, whose majority is not reachable.
-    pub fn objection(&self, after: &Self) -> String {
+    pub fn refusal_reason(&self, after: &Self) -> String {
         let nodes = |ids: Vec<&NodeId>| match ids.as_slice() {
             [id] => format!("node {id}"),
             ids => format!("nodes {}", ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
         };
-        let gone = self.voters.difference(&after.voters).collect::<Vec<_>>();
-        let change = if gone.is_empty() { "after this".to_owned() } else { format!("without {}", nodes(gone)) };
+        let removed = self.voters.difference(&after.voters).collect::<Vec<_>>();
+        let change = if removed.is_empty() { "after this".to_owned() } else { format!("without {}", nodes(removed)) };
         let missing = after.voters.difference(&after.reached).collect::<Vec<_>>();
         let (them, missing) = (if missing.len() == 1 { "it" } else { "them" }, nodes(missing));
         format!(
@@ -54,15 +54,15 @@ mod tests {
     #[test]
     fn the_reason_has_numbers() {
         let reached = |id| id != 3;
-        let before = Quorum::of([1, 2, 3].into_iter(), reached);
-        let after = Quorum::of([1, 3].into_iter(), reached);
-        assert!(before.is_majority() && !after.is_majority());
-        let text = before.objection(&after);
+        let before = VoterReachability::of([1, 2, 3].into_iter(), reached);
+        let after = VoterReachability::of([1, 3].into_iter(), reached);
+        assert!(before.has_majority() && !after.has_majority());
+        let text = before.refusal_reason(&after);
         assert!(
             text.starts_with("2 of 3 voters are reachable; without node 2, 1 of 2 would be: no majority"),
             "{text}"
         );
         assert!(text.contains("Start node 3 again"), "{text}");
-        assert!(Quorum::of([1, 2].into_iter(), reached).is_majority());
+        assert!(VoterReachability::of([1, 2].into_iter(), reached).has_majority());
     }
 }

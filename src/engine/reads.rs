@@ -1,4 +1,5 @@
-//! Linearizable reads: many barriers share one ReadIndex round (Raft thesis 6.4, rule C6).
+//! Linearizable reads. A read barrier is a call that waits for a read index; many barriers share one ReadIndex round
+//! (Raft thesis 6.4, rule C6).
 
 use std::collections::VecDeque;
 
@@ -57,7 +58,7 @@ impl Reads {
     }
 
     /// A round was answered. Returns its readers, or none if the round was given up before.
-    pub fn answered(&mut self, answer: &[u8]) -> Vec<Waiter> {
+    pub fn finish_round(&mut self, answer: &[u8]) -> Vec<Waiter> {
         let at = self.rounds.iter().position(|round| context(self.node, self.boot, round.sequence) == answer);
         at.and_then(|at| self.rounds.remove(at)).map_or_else(Vec::new, |round| round.readers)
     }
@@ -95,21 +96,26 @@ impl Reads {
             return;
         }
         let failure = Failure::TimedOutUnsent { reason: reason.to_string() };
-        self.fail(|reader| reader.deadline_ns <= now_ns, failure, failed);
+        self.fail_where(|reader| reader.deadline_ns <= now_ns, failure, failed);
         let readers = self.waiting.iter().chain(self.rounds.iter().flat_map(|round| &round.readers));
         self.next_deadline_ns = readers.map(|reader| reader.deadline_ns).min().unwrap_or(u64::MAX);
     }
 
     /// The node closes: fails all barriers.
     pub fn close(&mut self, failed: &mut impl FnMut(Token, Failure)) {
-        self.fail(|_| true, Failure::Closed, failed);
+        self.fail_where(|_| true, Failure::Closed, failed);
     }
 
-    fn fail(&mut self, which: impl Fn(&Waiter) -> bool, failure: Failure, failed: &mut impl FnMut(Token, Failure)) {
+    fn fail_where(
+        &mut self,
+        should_fail: impl Fn(&Waiter) -> bool,
+        failure: Failure,
+        failed: &mut impl FnMut(Token, Failure),
+    ) {
         let rounds = self.rounds.iter_mut().map(|round| &mut round.readers);
         for readers in rounds.chain(std::iter::once(&mut self.waiting)) {
             readers.retain(|reader| {
-                let given_up = which(reader);
+                let given_up = should_fail(reader);
                 if given_up {
                     failed(reader.token, failure.clone());
                 }
@@ -148,12 +154,12 @@ mod tests {
         reads.add(reader(2));
         let second = reads.start_round().unwrap();
         assert_ne!(first, second);
-        assert_eq!(reads.answered(&first), [reader(1)]);
+        assert_eq!(reads.finish_round(&first), [reader(1)]);
         reads.restart_rounds();
         let third = reads.start_round().unwrap();
         assert_ne!(second, third);
-        assert_eq!(reads.answered(&second), [], "an answer to a round that was given up");
-        assert_eq!(reads.answered(&third), [reader(2)]);
+        assert_eq!(reads.finish_round(&second), [], "an answer to a round that was given up");
+        assert_eq!(reads.finish_round(&third), [reader(2)]);
         assert!(reads.is_empty());
         assert_eq!(context_origin(&third), Some(1));
         assert_eq!(context_origin(&third[1..]), None);
@@ -167,7 +173,7 @@ mod tests {
         }
         let context = reads.start_round().unwrap();
         assert_eq!(reads.start_round(), None);
-        assert_eq!(reads.answered(&context).len(), 10);
+        assert_eq!(reads.finish_round(&context).len(), 10);
         let contexts = (0..ROUNDS_MAX as u64).map(|token| {
             reads.add(reader(token));
             reads.start_round().unwrap()
@@ -175,7 +181,7 @@ mod tests {
         let contexts = contexts.collect::<Vec<_>>();
         reads.add(reader(99));
         assert_eq!(reads.start_round(), None);
-        reads.answered(&contexts[1]);
+        reads.finish_round(&contexts[1]);
         assert!(reads.start_round().is_some());
     }
 
@@ -191,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_reach_readers_in_every_state() {
+    fn readers_time_out_both_in_a_round_and_before_it() {
         let mut reads = Reads::new(1, 1, 2);
         reads.add(reader(1));
         reads.start_round();

@@ -12,7 +12,7 @@ use super::keys::{Keys, StoredKeys};
 use super::log_view::LogView;
 use super::membership::{Membership, StoredMembership};
 use super::session::{Sessions, StoredSession};
-use super::{Applied, Fault};
+use super::{AppliedCommand, Fault};
 use crate::mutants::{self, Mutant};
 
 /// The newest format, which adds placements of groups. An older one is written if it can hold the whole state, so that
@@ -33,7 +33,7 @@ const VERSION_OF_FOUNDERS: u32 = 1;
 
 /// The replicated state after one entry.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Replicated {
+pub struct ReplicatedState {
     /// Index of the last entry that this state contains. The index is part of a snapshot's name, so it is not encoded.
     pub index: u64,
     /// Voters and learners. In a running node raft-rs holds them, and [`super::Engine::replicated`] fills them in.
@@ -58,7 +58,7 @@ pub struct Replicated {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Stored {
+struct StoredState {
     #[prost(uint32, tag = "1")]
     version: u32,
     #[prost(message, optional, tag = "2")]
@@ -79,7 +79,7 @@ struct Stored {
     keys: Vec<StoredKeys>,
     #[prost(message, repeated, tag = "10")]
     groups: Vec<StoredGroup>,
-    /// Members without replicas of groups, because they are out of reach.
+    /// Members that get no replicas of groups, because they are unreachable.
     #[prost(fixed64, repeated, tag = "11")]
     absent: Vec<u64>,
 }
@@ -97,12 +97,12 @@ pub enum MetaError {
     Version(u32),
 }
 
-impl Replicated {
+impl ReplicatedState {
     /// Encodes the state for the head of a snapshot file.
     pub fn encode(&self) -> Vec<u8> {
-        let membership = (!self.membership.members.is_empty()).then(|| self.membership.stored());
-        let coordination = (!self.coordination.is_empty()).then(|| self.coordination.stored());
-        let stored = Stored {
+        let membership = (!self.membership.members.is_empty()).then(|| self.membership.to_stored());
+        let coordination = (!self.coordination.is_empty()).then(|| self.coordination.to_stored());
+        let stored = StoredState {
             version: match (&membership, &coordination) {
                 (None, _) => VERSION_OF_FOUNDERS,
                 _ if self.groups.has_placements() => VERSION,
@@ -113,14 +113,14 @@ impl Replicated {
                 (Some(_), Some(_)) => VERSION_OF_LOCKS,
             },
             conf_state: Some(self.conf_state.clone()),
-            sessions: self.sessions.stored(),
+            sessions: self.sessions.to_stored(),
             timestamp_ns: self.timestamp_ns,
             skipped: self.skipped.clone(),
             membership,
             coordination,
-            clients: self.clients.stored(),
-            keys: self.keys.stored(),
-            groups: self.groups.stored(),
+            clients: self.clients.to_stored(),
+            keys: self.keys.to_stored(),
+            groups: self.groups.to_stored(),
             absent: self.groups.absent.iter().copied().collect(),
         };
         stored.encode_to_vec()
@@ -128,13 +128,13 @@ impl Replicated {
 
     /// Reads what [`Self::encode`] wrote.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
-        let stored = Stored::decode(bytes).map_err(|_| MetaError::Damaged)?;
+        let stored = StoredState::decode(bytes).map_err(|_| MetaError::Damaged)?;
         if !(VERSION_OF_FOUNDERS..=VERSION).contains(&stored.version) {
             return Err(MetaError::Version(stored.version));
         }
         let conf_state = stored.conf_state.ok_or(MetaError::Damaged)?;
         let sessions = Sessions::from_stored(stored.sessions).ok_or(MetaError::Damaged)?;
-        if !stored.skipped.is_sorted() || !is_sound(&conf_state) {
+        if !stored.skipped.is_sorted() || !is_valid_conf_state(&conf_state) {
             return Err(MetaError::Damaged);
         }
         let membership = match stored.membership {
@@ -153,14 +153,14 @@ impl Replicated {
 
     /// Reads applied commands of the wanted kinds from the log again, after index `after` and through `end` at most.
     /// Also returns the last index that was read.
-    pub fn read_again(
+    pub fn read_applied(
         &self,
         log: &LogView,
         after: u64,
         end: u64,
         max_bytes: u64,
         is_wanted: impl Fn(CommandKind) -> bool,
-    ) -> Result<(Vec<Applied>, u64), Fault> {
+    ) -> Result<(Vec<AppliedCommand>, u64), Fault> {
         let entries = log.read(after + 1, end + 1, max_bytes)?;
         let through = entries.last().map_or(after, |last| last.index);
         let is_command = |entry: &Entry| {
@@ -173,7 +173,7 @@ impl Replicated {
         let applied = applied.map(|entry| {
             let (index, term) = (entry.index, entry.term);
             let command = Command::from_bytes(entry.data).map_err(|source| Fault::Entry { index, source })?;
-            Ok(Applied { index, term, command, token: None })
+            Ok(AppliedCommand { index, term, command, token: None })
         });
         Ok((applied.collect::<Result<_, Fault>>()?, through))
     }
@@ -181,29 +181,39 @@ impl Replicated {
     /// A digest of all that replicas must agree on, without voters and learners.
     #[cfg(feature = "sim")]
     pub fn digest(&self) -> u64 {
-        use super::core::fold;
-        let digest = fold(fold(self.sessions.digest(), self.timestamp_ns), self.membership.digest());
-        let digest = fold(fold(fold(digest, self.coordination.digest()), self.clients.digest()), self.keys.digest());
+        use super::core::mix_digest;
+        let digest = mix_digest(mix_digest(self.sessions.digest(), self.timestamp_ns), self.membership.digest());
+        let digest = mix_digest(
+            mix_digest(mix_digest(digest, self.coordination.digest()), self.clients.digest()),
+            self.keys.digest(),
+        );
         match self.groups.is_empty() {
             true => digest,
-            false => fold(digest, self.groups.digest()),
+            false => mix_digest(digest, self.groups.digest()),
         }
     }
 }
 
 /// Whether raft-rs can load this configuration. It panics if there are no voters, or if its sets of voters and learners
 /// contradict each other.
-pub(super) fn is_sound(conf: &ConfState) -> bool {
+pub(super) fn is_valid_conf_state(conf: &ConfState) -> bool {
     let unique = |ids: &[u64]| {
         let mut seen = ids.to_vec();
         seen.sort_unstable();
         seen.windows(2).all(|pair| pair[0] != pair[1]) && !ids.contains(&raft::INVALID_ID)
     };
     let parts = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
-    let apart = conf.learners.iter().all(|id| !conf.voters.contains(id) && !conf.voters_outgoing.contains(id));
-    let next = conf.learners_next.iter().all(|id| conf.voters_outgoing.contains(id) && !conf.voters.contains(id));
-    let joint = !conf.voters_outgoing.is_empty() || (conf.learners_next.is_empty() && !conf.auto_leave);
-    !conf.voters.is_empty() && parts.into_iter().all(|ids| unique(ids)) && apart && next && joint
+    let are_learners_disjoint =
+        conf.learners.iter().all(|id| !conf.voters.contains(id) && !conf.voters_outgoing.contains(id));
+    let are_next_learners_valid =
+        conf.learners_next.iter().all(|id| conf.voters_outgoing.contains(id) && !conf.voters.contains(id));
+    let are_joint_fields_valid =
+        !conf.voters_outgoing.is_empty() || (conf.learners_next.is_empty() && !conf.auto_leave);
+    !conf.voters.is_empty()
+        && parts.into_iter().all(|ids| unique(ids))
+        && are_learners_disjoint
+        && are_next_learners_valid
+        && are_joint_fields_valid
 }
 
 #[cfg(test)]
@@ -213,18 +223,18 @@ mod tests {
     use crate::engine::coordination::{CoordinationAction, LogPosition};
     use crate::engine::group_table::Group;
 
-    fn conf(voters: &[u64], learners: &[u64], outgoing: &[u64], next: &[u64]) -> ConfState {
+    fn conf(voters: &[u64], learners: &[u64], outgoing: &[u64], learners_next: &[u64]) -> ConfState {
         ConfState {
             voters: voters.to_vec(),
             learners: learners.to_vec(),
             voters_outgoing: outgoing.to_vec(),
-            learners_next: next.to_vec(),
+            learners_next: learners_next.to_vec(),
             auto_leave: !outgoing.is_empty(),
         }
     }
 
     #[test]
-    fn c2_all_of_it_survives_the_round_trip_joint_fields_included() {
+    fn c2_the_whole_state_survives_the_round_trip_joint_fields_included() {
         let mut sessions = Sessions::default();
         for number in [1, 2, 70, 200] {
             let mut command = Command::new(b"");
@@ -234,7 +244,7 @@ mod tests {
             sessions.admit(&command.header());
         }
         let conf_state = conf(&[1, 2, 4], &[5], &[1, 2, 3], &[3]);
-        let membership = Membership::founded(&[1, 2, 4], &[(2, 7)].into());
+        let membership = Membership::from_founders(&[1, 2, 4], &[(2, 7)].into());
         let mut coordination = Coordination::default();
         let acquire = CoordinationAction::Acquire {
             claim: 8,
@@ -247,7 +257,7 @@ mod tests {
         let mut clients = ClientSessions::default();
         assert!(clients.open(7, 99, 5).is_some());
         let mut keys = Keys::default();
-        keys.remember(&Key { digest: 6, ttl_ns: 9 }, 77);
+        keys.insert(&Key { digest: 6, ttl_ns: 9 }, 77);
         let mut groups = GroupTable::default();
         groups.create(
             8,
@@ -256,7 +266,7 @@ mod tests {
             &[1].into(),
         );
         let (timestamp_ns, skipped) = (77, vec![3, 9]);
-        let state = Replicated {
+        let state = ReplicatedState {
             index: 0,
             conf_state,
             sessions,
@@ -268,14 +278,14 @@ mod tests {
             keys,
             groups,
         };
-        assert_eq!(Replicated::decode(&state.encode()), Ok(state));
+        assert_eq!(ReplicatedState::decode(&state.encode()), Ok(state));
     }
 
     #[test]
-    fn what_raft_rs_could_not_take_and_what_a_newer_build_wrote_is_refused() {
-        let membership = Membership::founded(&[1, 2], &[].into());
-        let good = Replicated { conf_state: conf(&[1, 2], &[3], &[], &[]), membership, ..Default::default() };
-        assert!(Replicated::decode(&good.encode()).is_ok());
+    fn an_invalid_state_and_a_newer_format_are_refused() {
+        let membership = Membership::from_founders(&[1, 2], &[].into());
+        let good = ReplicatedState { conf_state: conf(&[1, 2], &[3], &[], &[]), membership, ..Default::default() };
+        assert!(ReplicatedState::decode(&good.encode()).is_ok());
         for bad in [
             conf(&[], &[3], &[], &[]),
             conf(&[1, 1], &[], &[], &[]),
@@ -285,13 +295,13 @@ mod tests {
             conf(&[1, 2], &[], &[], &[3]),
             conf(&[1, 2], &[], &[2, 3], &[2]),
         ] {
-            let state = Replicated { conf_state: bad.clone(), ..good.clone() };
-            assert_eq!(Replicated::decode(&state.encode()), Err(MetaError::Damaged), "{bad:?}");
+            let state = ReplicatedState { conf_state: bad.clone(), ..good.clone() };
+            assert_eq!(ReplicatedState::decode(&state.encode()), Err(MetaError::Damaged), "{bad:?}");
         }
-        let unsorted = Replicated { skipped: vec![9, 3], ..good.clone() };
-        assert_eq!(Replicated::decode(&unsorted.encode()), Err(MetaError::Damaged));
-        let newer = Stored { version: 8, ..Default::default() };
-        assert_eq!(Replicated::decode(&newer.encode_to_vec()), Err(MetaError::Version(8)));
-        assert_eq!(Replicated::decode(b"\xff\xff"), Err(MetaError::Damaged));
+        let unsorted = ReplicatedState { skipped: vec![9, 3], ..good.clone() };
+        assert_eq!(ReplicatedState::decode(&unsorted.encode()), Err(MetaError::Damaged));
+        let newer = StoredState { version: 8, ..Default::default() };
+        assert_eq!(ReplicatedState::decode(&newer.encode_to_vec()), Err(MetaError::Version(8)));
+        assert_eq!(ReplicatedState::decode(b"\xff\xff"), Err(MetaError::Damaged));
     }
 }

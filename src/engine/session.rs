@@ -33,21 +33,21 @@ pub struct StoredSession {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The first copy: apply it.
-    Fresh,
+    Apply,
     /// Skip it: it was applied before or given up by its origin, or is outside of the window.
     Skip,
     /// Skip it, and report that: a client's command that was applied before, or one with a used key.
     Repeated,
     /// Skip it, and report that: the client's session has ended.
-    Ended,
+    SessionEnded,
     /// Skip it, and report that: there is no room for its key.
-    Crowded,
+    TooManyKeys,
 }
 
 /// The state of a session, for the node's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "python", derive(pyo3::IntoPyObject))]
-pub struct SessionFigures {
+pub struct SessionStatus {
     /// The node.
     pub origin: NodeId,
     /// The start of that node whose commands are applied.
@@ -81,14 +81,14 @@ impl Sessions {
         let session = self.origins.entry(header.origin).or_insert_with(|| Session::new(header));
         if header.boot < session.boot || (header.boot == session.boot && header.nonce != session.nonce) {
             if mutants::on(Mutant::IgnoreBoot) {
-                return Verdict::Fresh;
+                return Verdict::Apply;
             }
             return Verdict::Skip;
         }
         if header.boot > session.boot {
             *session = Session::new(header);
         }
-        session.take(header.number, header.floor)
+        session.admit(header.number, header.floor)
     }
 
     /// A member was removed: its later commands are skipped (rule S3).
@@ -96,7 +96,7 @@ impl Sessions {
         self.origins.remove(&origin);
     }
 
-    pub fn stored(&self) -> Vec<StoredSession> {
+    pub fn to_stored(&self) -> Vec<StoredSession> {
         let stored = self.origins.iter().map(|(origin, session)| {
             let Session { boot, nonce, floor, .. } = *session;
             StoredSession { origin: *origin, boot, nonce, floor, applied: session.applied.iter().copied().collect() }
@@ -104,11 +104,11 @@ impl Sessions {
         stored.collect()
     }
 
-    /// Decodes [`Self::stored`]; `None` if it is invalid.
+    /// Decodes [`Self::to_stored`]; `None` if it is invalid.
     pub fn from_stored(stored: Vec<StoredSession>) -> Option<Self> {
         let mut origins = BTreeMap::new();
         for StoredSession { origin, boot, nonce, floor, applied } in stored {
-            let session = Session { boot, nonce, ..Session::of_client(floor, applied)? };
+            let session = Session { boot, nonce, ..Session::from_bitmap(floor, applied)? };
             if origins.insert(origin, session).is_some() {
                 return None;
             }
@@ -116,10 +116,10 @@ impl Sessions {
         Some(Self { origins })
     }
 
-    pub fn figures(&self) -> Vec<SessionFigures> {
+    pub fn statuses(&self) -> Vec<SessionStatus> {
         let figures = self.origins.iter().map(|(origin, session)| {
             let Session { boot, floor, .. } = *session;
-            SessionFigures { origin: *origin, boot, floor, applied_ahead: session.applied_ahead() }
+            SessionStatus { origin: *origin, boot, floor, applied_ahead: session.applied_ahead() }
         });
         figures.collect()
     }
@@ -131,15 +131,15 @@ impl Sessions {
 
     /// Whether this command of `origin` was applied. Its number must not be below the floor.
     pub fn has_applied(&self, origin: NodeId, number: u64) -> bool {
-        self.origins.get(&origin).is_some_and(|session| session.has(number))
+        self.origins.get(&origin).is_some_and(|session| session.contains(number))
     }
 
     #[cfg(feature = "sim")]
     pub fn digest(&self) -> u64 {
-        use super::core::fold;
+        use super::core::mix_digest;
         self.origins.iter().fold(0, |digest, (origin, session)| {
             let numbers = [*origin, session.boot, session.floor];
-            numbers.iter().chain(&session.applied).fold(digest, |digest, word| fold(digest, *word))
+            numbers.iter().chain(&session.applied).fold(digest, |digest, word| mix_digest(digest, *word))
         })
     }
 
@@ -154,8 +154,9 @@ impl Session {
         Self { boot: header.boot, nonce: header.nonce, floor: 0, applied: VecDeque::new() }
     }
 
-    /// The session of a client, which has only one start. `None` if `applied` is invalid.
-    pub fn of_client(floor: u64, applied: Vec<u64>) -> Option<Self> {
+    /// A session with this floor and bitmap, and with boot number and nonce 0, as a client has them. `None` if
+    /// `applied` is invalid.
+    pub fn from_bitmap(floor: u64, applied: Vec<u64>) -> Option<Self> {
         let fits = applied.len() as u64 <= WINDOW / 64 + 1;
         fits.then(|| Self { boot: 0, nonce: 0, floor, applied: applied.into() })
     }
@@ -165,15 +166,15 @@ impl Session {
         self.floor
     }
 
-    /// The bitmap, for [`Self::of_client`].
+    /// The bitmap, for [`Self::from_bitmap`].
     pub fn words(&self) -> Vec<u64> {
         self.applied.iter().copied().collect()
     }
 
     /// Decides whether the command with this number takes effect, and remembers it.
-    pub fn take(&mut self, number: u64, floor: u64) -> Verdict {
+    pub fn admit(&mut self, number: u64, floor: u64) -> Verdict {
         self.raise_floor(floor);
-        self.mark(number)
+        self.mark_applied(number)
     }
 
     fn raise_floor(&mut self, floor: u64) {
@@ -193,14 +194,14 @@ impl Session {
         all - u64::from(first.count_ones())
     }
 
-    fn has(&self, number: u64) -> bool {
+    fn contains(&self, number: u64) -> bool {
         let word = (number / 64).checked_sub(self.floor / 64).and_then(|word| self.applied.get(word as usize));
         word.is_some_and(|word| word & (1 << (number % 64)) != 0)
     }
 
-    fn mark(&mut self, number: u64) -> Verdict {
+    fn mark_applied(&mut self, number: u64) -> Verdict {
         if mutants::on(Mutant::SkipSessionTable) || (number < self.floor && mutants::on(Mutant::IgnoreFloor)) {
-            return Verdict::Fresh;
+            return Verdict::Apply;
         }
         if number < self.floor || number - self.floor >= WINDOW {
             return Verdict::Skip;
@@ -215,7 +216,7 @@ impl Session {
             return Verdict::Skip;
         }
         *seen |= bit;
-        Verdict::Fresh
+        Verdict::Apply
     }
 }
 
@@ -243,7 +244,7 @@ mod tests {
     }
 
     impl Sessions {
-        fn of(&self, origin: NodeId) -> Option<(u64, u64)> {
+        fn boot_and_floor(&self, origin: NodeId) -> Option<(u64, u64)> {
             self.origins.get(&origin).map(|session| (session.boot, session.floor))
         }
     }
@@ -251,45 +252,45 @@ mod tests {
     #[test]
     fn s1_a_second_copy_is_skipped() {
         let mut sessions = Sessions::default();
-        assert_eq!(sessions.admit(&header(1, 5, 5)), Verdict::Fresh);
+        assert_eq!(sessions.admit(&header(1, 5, 5)), Verdict::Apply);
         assert_eq!(sessions.admit(&header(1, 5, 5)), Verdict::Skip);
         assert_eq!(sessions.admit(&header(1, 4, 1)), Verdict::Skip, "an older floor does not lower the floor");
-        assert_eq!(sessions.admit(&header(1, 6, 1)), Verdict::Fresh, "concurrent proposals have no order");
+        assert_eq!(sessions.admit(&header(1, 6, 1)), Verdict::Apply, "concurrent proposals have no order");
     }
 
     #[test]
     fn s1_a_number_below_the_floor_is_skipped_though_it_was_never_applied() {
         let mut sessions = Sessions::default();
-        assert_eq!(sessions.admit(&header(1, 200, 150)), Verdict::Fresh);
+        assert_eq!(sessions.admit(&header(1, 200, 150)), Verdict::Apply);
         assert_eq!(sessions.admit(&header(1, 149, 1)), Verdict::Skip);
-        assert_eq!(sessions.of(1), Some((1, 150)));
+        assert_eq!(sessions.boot_and_floor(1), Some((1, 150)));
     }
 
     #[test]
     fn s1_a_number_beyond_the_window_is_skipped() {
         let mut sessions = Sessions::default();
         assert_eq!(sessions.admit(&header(1, WINDOW + 7, 7)), Verdict::Skip);
-        assert_eq!(sessions.admit(&header(1, WINDOW + 6, 7)), Verdict::Fresh);
+        assert_eq!(sessions.admit(&header(1, WINDOW + 6, 7)), Verdict::Apply);
     }
 
     #[test]
-    fn figures_count_what_was_applied_from_the_floor_on() {
+    fn the_status_counts_applied_commands_from_the_floor_on() {
         let mut sessions = Sessions::default();
         for number in [3, 5, 60, 70, 200] {
             sessions.admit(&header(1, number, 1));
         }
         sessions.admit(&header(1, 71, 60));
-        let expected = SessionFigures { origin: 1, boot: 1, floor: 60, applied_ahead: 4 };
-        assert_eq!(sessions.figures(), [expected]);
-        assert_eq!(Sessions::default().figures(), []);
+        let expected = SessionStatus { origin: 1, boot: 1, floor: 60, applied_ahead: 4 };
+        assert_eq!(sessions.statuses(), [expected]);
+        assert_eq!(Sessions::default().statuses(), []);
     }
 
     #[test]
     fn s2_an_older_boot_is_skipped_and_a_newer_one_starts_afresh() {
         let mut sessions = Sessions::default();
-        assert_eq!(sessions.admit(&header(2, 9, 9)), Verdict::Fresh);
+        assert_eq!(sessions.admit(&header(2, 9, 9)), Verdict::Apply);
         assert_eq!(sessions.admit(&header(1, 10, 9)), Verdict::Skip);
-        assert_eq!(sessions.admit(&header(3, 1, 1)), Verdict::Fresh);
+        assert_eq!(sessions.admit(&header(3, 1, 1)), Verdict::Apply);
         assert_eq!(sessions.admit(&header(2, 10, 9)), Verdict::Skip);
     }
 
@@ -297,12 +298,12 @@ mod tests {
     fn s2_of_two_starts_with_one_boot_the_first_in_the_log_counts() {
         let copy = |boot, number| Header { nonce: 9, ..header(boot, number, 1) };
         let mut sessions = Sessions::default();
-        assert_eq!(sessions.admit(&header(2, 1, 1)), Verdict::Fresh);
+        assert_eq!(sessions.admit(&header(2, 1, 1)), Verdict::Apply);
         assert_eq!(sessions.admit(&copy(2, 2)), Verdict::Skip, "though its number is new");
         assert_eq!(sessions.admit(&Header { floor: 50, ..copy(2, 60) }), Verdict::Skip);
-        assert_eq!(sessions.of(1), Some((2, 1)), "nor does it move the floor");
-        assert_eq!(sessions.admit(&header(2, 2, 1)), Verdict::Fresh);
-        assert_eq!(sessions.admit(&copy(3, 1)), Verdict::Fresh, "a later start is another matter");
+        assert_eq!(sessions.boot_and_floor(1), Some((2, 1)), "nor does it move the floor");
+        assert_eq!(sessions.admit(&header(2, 2, 1)), Verdict::Apply);
+        assert_eq!(sessions.admit(&copy(3, 1)), Verdict::Apply, "a later start is another matter");
         assert_eq!(sessions.admit(&header(3, 2, 1)), Verdict::Skip);
     }
 
@@ -316,7 +317,7 @@ mod tests {
                 let verdict = sessions.admit(&header(1, number, new_floor));
                 floor = floor.max(new_floor);
                 let fresh = number >= floor && applied.insert(number);
-                prop_assert_eq!(verdict == Verdict::Fresh, fresh, "number {} floor {}", number, floor);
+                prop_assert_eq!(verdict == Verdict::Apply, fresh, "number {} floor {}", number, floor);
             }
             let words = sessions.origins[&1].applied.len();
             prop_assert!(words <= 8, "{} words for a span below 400", words);

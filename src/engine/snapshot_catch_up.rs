@@ -20,7 +20,7 @@ struct LaggingFollower {
     /// Ticks since the follower reached that index.
     stalled_ticks: u64,
     /// Ticks since raft-rs last counted it as active.
-    silent_for: u64,
+    inactive_ticks: u64,
 }
 
 /// The followers for which a leader keeps its log.
@@ -29,13 +29,13 @@ pub struct SnapshotCatchUp {
     peers: BTreeMap<NodeId, LaggingFollower>,
     /// The index that the last compaction would have reached, if it stopped earlier because a follower still needed the
     /// entries.
-    kept_before: Option<u64>,
+    deferred_compaction: Option<u64>,
 }
 
 impl SnapshotCatchUp {
     /// A snapshot of `index` is being sent to `peer`.
-    pub fn sent(&mut self, peer: NodeId, index: u64) {
-        self.peers.insert(peer, LaggingFollower { index, stalled_ticks: 0, silent_for: 0 });
+    pub fn record_sent(&mut self, peer: NodeId, index: u64) {
+        self.peers.insert(peer, LaggingFollower { index, stalled_ticks: 0, inactive_ticks: 0 });
     }
 
     /// A tick has passed. Drops followers that do not answer or make no progress.
@@ -44,15 +44,16 @@ impl SnapshotCatchUp {
             let Some(progress) = progress.get(*peer) else { return false };
             // While the snapshot is sent, there is no progress to see. The transport ends transfers without progress.
             follower.stalled_ticks += u64::from(progress.state != ProgressState::Snapshot);
-            follower.silent_for += 1;
+            follower.inactive_ticks += 1;
             if progress.matched > follower.index {
                 (follower.index, follower.stalled_ticks) = (progress.matched, 0);
             }
             // raft-rs resets `recent_active` in every election timeout.
             if progress.recent_active {
-                follower.silent_for = 0;
+                follower.inactive_ticks = 0;
             }
-            follower.silent_for < 2 * election_ticks && follower.stalled_ticks < STALLED_TIMEOUTS_MAX * election_ticks
+            follower.inactive_ticks < 2 * election_ticks
+                && follower.stalled_ticks < STALLED_TIMEOUTS_MAX * election_ticks
         });
     }
 
@@ -61,17 +62,17 @@ impl SnapshotCatchUp {
     }
 
     /// Whether the entries that the last compaction kept for followers are no longer needed. Returns true only once.
-    pub fn takes_release(&mut self) -> bool {
+    pub fn take_resume_compaction(&mut self) -> bool {
         let peers = &self.peers;
-        self.kept_before.take_if(|index| peers.values().all(|follower| follower.index >= *index)).is_some()
+        self.deferred_compaction.take_if(|index| peers.values().all(|follower| follower.index >= *index)).is_some()
     }
 
     /// The index through which the log may be compacted, `index` at most.
-    pub fn allow(&mut self, index: u64) -> u64 {
+    pub fn limit_compaction(&mut self, index: u64) -> u64 {
         // Followers that have reached `index` have caught up.
         self.peers.retain(|_, follower| follower.index < index);
         let allowed = self.peers.values().map(|follower| follower.index).fold(index, u64::min);
-        self.kept_before = Some(index).filter(|_| allowed < index);
+        self.deferred_compaction = Some(index).filter(|_| allowed < index);
         allowed
     }
 }

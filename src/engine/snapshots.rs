@@ -1,15 +1,15 @@
 //! When a snapshot is taken, and which one the node uses.
 //!
-//! One snapshot is taken at a time, at a marker in the application's queue ([`super::Marker`]). The driver writes its
-//! file, and the node reports the outcome with [`super::Engine::handle_captured`]. Then the log is compacted up to the
-//! snapshot, except for some last entries, the *trail*: followers that are a little behind need them. The log *names*
-//! the snapshot with which a restart begins (rule D1).
+//! One snapshot is taken at a time, at a marker in the application's queue ([`super::SnapshotMarker`]). The driver
+//! writes its file, and the node reports the outcome with [`super::Engine::handle_captured`]. Then the log is compacted
+//! up to the snapshot, except for some last entries, the *trail*: followers that are a little behind need them. A
+//! record in the log *names* the snapshot with which a restart begins (rule D1).
 
 use std::collections::VecDeque;
 
 use raft::eraftpb::ConfState;
 
-use super::replicated::Replicated;
+use super::replicated::ReplicatedState;
 use super::snapshot_catch_up::SnapshotCatchUp;
 use super::Failure;
 use crate::storage::snapshot::SnapshotName;
@@ -18,7 +18,7 @@ use crate::storage::snapshot::SnapshotName;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SnapshotPolicy {
     /// The application supports snapshots.
-    pub possible: bool,
+    pub is_supported: bool,
     /// A snapshot is taken after this many entries, if their commands together have at least as many bytes as the last
     /// snapshot. So no more bytes are written for snapshots than for the log (Raft thesis 5.1.3).
     pub entries: u64,
@@ -30,7 +30,7 @@ pub struct SnapshotPolicy {
 
 /// Ticks from a failed snapshot to the next attempt, unless a call asks for one. Each failure doubles the pause, up to
 /// 16 times this value.
-const REST_TICKS: u64 = 40;
+const RETRY_PAUSE_TICKS: u64 = 40;
 
 /// If a wanted snapshot is still missing after this many election timeouts, new members get the log instead.
 const OVERDUE_TIMEOUTS: u64 = 60;
@@ -44,26 +44,26 @@ pub struct Snapshots {
     pub recorded: Option<SnapshotName>,
     /// Snapshots that are newer than `recorded`, oldest first. The writes that name them are under way: after a crash,
     /// the log may name any of them.
-    named: VecDeque<SnapshotName>,
+    being_recorded: VecDeque<SnapshotName>,
     /// Index of the snapshot that is being taken, with its voters and learners.
-    under_way: Option<(u64, ConfState)>,
+    in_progress: Option<(u64, ConfState)>,
     /// The snapshot that is being taken will not be used.
-    is_void: bool,
+    is_discarded: bool,
     /// Index of the last snapshot, and the bytes of all commands that were applied until then.
-    since: (u64, u64),
+    last_position: (u64, u64),
     /// The same pairs for earlier snapshots, oldest first. A trail that is limited by bytes begins at one of them.
-    earlier: VecDeque<(u64, u64)>,
+    earlier_positions: VecDeque<(u64, u64)>,
     /// A snapshot is due however little the log has grown: a follower needs a newer one, or the last one has failed or
-    /// was void.
+    /// was discarded.
     pub is_wanted: bool,
     /// The disk is almost full: a snapshot is taken once everything committed is applied.
-    pub has_shortage: bool,
+    pub is_low_space_reported: bool,
     /// The disk is almost full, and everything committed is applied: a snapshot is taken now, without a trail.
-    pub is_short: bool,
+    pub must_free_space: bool,
     pub catch_up: SnapshotCatchUp,
     attempts: Attempts,
     /// A snapshot of another node that raft-rs is about to install.
-    pub arrived: Option<(SnapshotName, Box<Replicated>)>,
+    pub received: Option<(SnapshotName, Box<ReplicatedState>)>,
 }
 
 /// How long a snapshot has been outstanding, and when a failed one is tried again.
@@ -71,7 +71,7 @@ pub struct Snapshots {
 struct Attempts {
     ticks: u64,
     /// For how many ticks a snapshot has been wanted or under way.
-    owed_ticks: u64,
+    outstanding_ticks: u64,
     /// The tick of the next attempt after a failure.
     retry_tick: u64,
     /// Failed attempts since the last success.
@@ -79,7 +79,7 @@ struct Attempts {
 }
 
 /// The answer to a call for a snapshot.
-pub enum Asked {
+pub enum SnapshotCallAnswer {
     /// The call waits for the next snapshot.
     Wait,
     /// The log already names a snapshot that is new enough, at this index.
@@ -91,8 +91,14 @@ pub enum Asked {
 impl Snapshots {
     /// Starts from the snapshot that the log names, or from the beginning of the log.
     pub fn new(policy: SnapshotPolicy, begin: u64, newest: Option<(SnapshotName, ConfState)>) -> Self {
-        let since = newest.as_ref().map_or(begin, |(name, _)| name.index);
-        Self { policy, recorded: newest.as_ref().map(|(name, _)| *name), newest, since: (since, 0), ..Self::default() }
+        let index = newest.as_ref().map_or(begin, |(name, _)| name.index);
+        Self {
+            policy,
+            recorded: newest.as_ref().map(|(name, _)| *name),
+            newest,
+            last_position: (index, 0),
+            ..Self::default()
+        }
     }
 
     pub fn bytes(&self) -> u64 {
@@ -100,63 +106,64 @@ impl Snapshots {
     }
 
     pub fn in_use(&self) -> Vec<SnapshotName> {
-        let arrived = self.arrived.as_ref().map(|(name, _)| *name);
-        self.named.iter().copied().chain(self.recorded).chain(arrived).collect()
+        let arrived = self.received.as_ref().map(|(name, _)| *name);
+        self.being_recorded.iter().copied().chain(self.recorded).chain(arrived).collect()
     }
 
     /// The log durably names this snapshot (rule D1).
     pub fn record(&mut self, name: SnapshotName) {
         self.recorded = Some(name);
-        if let Some(place) = self.named.iter().position(|named| *named == name) {
-            self.named.drain(..=place);
+        if let Some(at) = self.being_recorded.iter().position(|other| *other == name) {
+            self.being_recorded.drain(..=at);
         }
     }
 
     /// Where the log may begin after a snapshot of `index`. The trail is limited to about [`SnapshotPolicy::bytes`].
-    pub fn begin_of_trail(&mut self, index: u64) -> u64 {
-        if std::mem::take(&mut self.is_short) {
+    pub fn trail_start(&mut self, index: u64) -> u64 {
+        if std::mem::take(&mut self.must_free_space) {
             return index;
         }
         let by_entries = index.saturating_sub(self.policy.trail);
-        while self.earlier.front().is_some_and(|point| point.0 <= by_entries) {
-            self.earlier.pop_front();
+        while self.earlier_positions.front().is_some_and(|point| point.0 <= by_entries) {
+            self.earlier_positions.pop_front();
         }
-        let (_, bytes) = self.since;
-        let is_far = |point: &(u64, u64)| bytes.saturating_sub(point.1) >= self.policy.bytes;
-        while self.earlier.get(1).is_some_and(is_far) {
-            self.earlier.pop_front();
+        let (_, bytes) = self.last_position;
+        let exceeds_trail_bytes = |point: &(u64, u64)| bytes.saturating_sub(point.1) >= self.policy.bytes;
+        while self.earlier_positions.get(1).is_some_and(exceeds_trail_bytes) {
+            self.earlier_positions.pop_front();
         }
-        let by_bytes = self.earlier.front().filter(|point| is_far(point)).map_or(0, |point| point.0);
+        let by_bytes =
+            self.earlier_positions.front().filter(|point| exceeds_trail_bytes(point)).map_or(0, |point| point.0);
         by_entries.max(by_bytes.min(index))
     }
 
     pub fn tick(&mut self) {
         self.attempts.ticks += 1;
-        let is_owed = self.is_wanted || self.under_way.is_some();
-        self.attempts.owed_ticks = if is_owed { self.attempts.owed_ticks + 1 } else { 0 };
+        let is_outstanding = self.is_wanted || self.in_progress.is_some();
+        self.attempts.outstanding_ticks = if is_outstanding { self.attempts.outstanding_ticks + 1 } else { 0 };
     }
 
     /// Whether new members should not wait for a snapshot. Either none can be taken, because there is no application or
     /// it does not support snapshots. Or one has been wanted or under way for many election timeouts.
     pub fn is_overdue(&self, election_ticks: usize) -> bool {
-        !self.policy.possible || self.attempts.owed_ticks > OVERDUE_TIMEOUTS * election_ticks as u64
+        !self.policy.is_supported || self.attempts.outstanding_ticks > OVERDUE_TIMEOUTS * election_ticks as u64
     }
 
     /// The answer to a call for a snapshot of `index` or later.
-    pub fn ask(&self, index: u64) -> Asked {
-        if !self.policy.possible {
+    pub fn answer_call(&self, index: u64) -> SnapshotCallAnswer {
+        if !self.policy.is_supported {
             let reason = "the state machine has no snapshot(): define it together with restore()".into();
-            return Asked::Impossible(Failure::Snapshot { reason });
+            return SnapshotCallAnswer::Impossible(Failure::Snapshot { reason });
         }
         match self.recorded.filter(|recorded| recorded.index >= index) {
-            Some(recorded) => Asked::Recorded(recorded.index),
-            None => Asked::Wait,
+            Some(recorded) => SnapshotCallAnswer::Recorded(recorded.index),
+            None => SnapshotCallAnswer::Wait,
         }
     }
 
     pub fn is_possible(&self, applied: u64) -> bool {
         let newest = self.newest.as_ref().map_or(1, |(name, _)| name.index);
-        self.policy.possible && self.under_way.is_none() && applied > newest
+        self.policy.is_supported && self.in_progress.is_none() && applied > newest
     }
 
     /// Whether a snapshot is due at index `applied` without a call for it. `bytes` counts the commands applied so far.
@@ -164,69 +171,72 @@ impl Snapshots {
         if !self.is_possible(applied) {
             return false;
         }
-        let (entries, bytes) = (applied.saturating_sub(self.since.0), bytes.saturating_sub(self.since.1));
-        let enough = (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes;
-        enough || ((self.is_wanted || self.is_short) && self.attempts.ticks >= self.attempts.retry_tick)
+        let (entries, bytes) =
+            (applied.saturating_sub(self.last_position.0), bytes.saturating_sub(self.last_position.1));
+        let has_log_grown = (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes;
+        has_log_grown || ((self.is_wanted || self.must_free_space) && self.attempts.ticks >= self.attempts.retry_tick)
     }
 
     /// A snapshot begins at index `applied`.
     pub fn begin(&mut self, applied: u64, bytes: u64, conf_state: ConfState) {
-        self.earlier.push_back(std::mem::replace(&mut self.since, (applied, bytes)));
+        self.earlier_positions.push_back(std::mem::replace(&mut self.last_position, (applied, bytes)));
         self.is_wanted = false;
-        self.under_way = Some((applied, conf_state));
+        self.in_progress = Some((applied, conf_state));
     }
 
-    /// The snapshot is complete. Returns false if it will not be used, because it is void or there is a newer one.
-    pub fn taken(&mut self, name: SnapshotName) -> bool {
+    /// The snapshot is complete. Returns false if it will not be used, because it was discarded or there is a newer
+    /// one.
+    pub fn handle_taken(&mut self, name: SnapshotName) -> bool {
         let Some(conf_state) = self.end(name.index) else { return false };
-        (self.attempts.failures, self.is_wanted, self.attempts.owed_ticks) = (0, false, 0); // a follower that needs another one asks again
+        // If a follower needs a still newer snapshot, raft-rs requests one again.
+        (self.attempts.failures, self.is_wanted, self.attempts.outstanding_ticks) = (0, false, 0);
         let is_newer = self.newest.as_ref().is_none_or(|(newest, _)| newest.index < name.index);
         if is_newer {
-            self.named.push_back(name);
+            self.being_recorded.push_back(name);
             self.newest = Some((name, conf_state));
         }
         is_newer
     }
 
-    /// The snapshot has failed. Returns false if it was void, or none was being taken at this index.
-    pub fn failed(&mut self, index: u64) -> bool {
+    /// The snapshot has failed. Returns false if it was discarded, or none was being taken at this index.
+    pub fn handle_failed(&mut self, index: u64) -> bool {
         if self.end(index).is_none() {
             return false;
         }
-        self.attempts.retry_tick = self.attempts.ticks + (REST_TICKS << self.attempts.failures.min(4));
+        self.attempts.retry_tick = self.attempts.ticks + (RETRY_PAUSE_TICKS << self.attempts.failures.min(4));
         self.attempts.failures += 1;
         // The next attempt does not wait until the log has grown again.
         self.is_wanted = true;
         true
     }
 
-    /// Marks the snapshot that is being taken as void: it will not be used, and another one is taken after it.
-    pub fn void(&mut self) {
-        self.is_void = self.under_way.is_some();
+    /// Discards the snapshot that is being taken: it will not be used, and another one is taken after it.
+    pub fn discard_current(&mut self) {
+        self.is_discarded = self.in_progress.is_some();
     }
 
-    /// Ends the snapshot that is being taken at `index`. Returns its voters and learners, unless there is none or it is
-    /// void.
+    /// Ends the snapshot that is being taken at `index`. Returns its voters and learners, unless there is none or it
+    /// was discarded.
     fn end(&mut self, index: u64) -> Option<ConfState> {
-        let (_, conf_state) = self.under_way.take_if(|(at, _)| *at == index)?;
-        let is_void = std::mem::take(&mut self.is_void);
-        self.is_wanted |= is_void;
-        Some(conf_state).filter(|_| !is_void)
+        let (_, conf_state) = self.in_progress.take_if(|(at, _)| *at == index)?;
+        let is_discarded = std::mem::take(&mut self.is_discarded);
+        self.is_wanted |= is_discarded;
+        Some(conf_state).filter(|_| !is_discarded)
     }
 
     /// A snapshot of another node was installed. It also replaces the one that is being taken.
-    pub fn installed(&mut self, name: SnapshotName, conf_state: ConfState, bytes: u64) {
-        self.named.push_back(name);
+    pub fn handle_installed(&mut self, name: SnapshotName, conf_state: ConfState, bytes: u64) {
+        self.being_recorded.push_back(name);
         self.newest = Some((name, conf_state));
-        (self.under_way, self.is_void) = (None, false);
-        self.since = (name.index, bytes);
-        self.earlier.clear();
+        (self.in_progress, self.is_discarded) = (None, false);
+        self.last_position = (name.index, bytes);
+        self.earlier_positions.clear();
         (self.is_wanted, self.attempts.retry_tick, self.attempts.failures) = (false, 0, 0);
     }
 
     /// Why no snapshot was ready by the deadline of a call.
-    pub fn what_is_missing(&self) -> &'static str {
-        match self.under_way {
+    pub fn timeout_reason(&self) -> &'static str {
+        match self.in_progress {
             Some(_) => "the snapshot was not ready in time; it is still being taken",
             None => "the state machine had not yet applied all entries that the snapshot must contain",
         }
@@ -239,35 +249,35 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_failed_is_tried_again_though_nothing_new_is_applied() {
-        let policy = SnapshotPolicy { possible: true, entries: 5, bytes: u64::MAX, trail: 0 };
+        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: u64::MAX, trail: 0 };
         let mut snapshots = Snapshots::new(policy, 1, None);
         assert!(snapshots.is_due(150, 1500));
-        let mut rests = Vec::new();
+        let mut pauses = Vec::new();
         for _ in 0..9 {
             snapshots.begin(150, 1500, ConfState::default());
-            assert!(snapshots.failed(150));
+            assert!(snapshots.handle_failed(150));
             let before = snapshots.attempts.ticks;
             while !snapshots.is_due(150, 1500) {
                 snapshots.tick();
             }
-            rests.push((snapshots.attempts.ticks - before) / REST_TICKS);
+            pauses.push((snapshots.attempts.ticks - before) / RETRY_PAUSE_TICKS);
         }
-        assert_eq!(rests, [1, 2, 4, 8, 16, 16, 16, 16, 16]);
+        assert_eq!(pauses, [1, 2, 4, 8, 16, 16, 16, 16, 16]);
         snapshots.begin(150, 1500, ConfState::default());
-        assert!(snapshots.taken(SnapshotName { group: 1, index: 150, term: 1, bytes: 0, checksum: 0 }));
+        assert!(snapshots.handle_taken(SnapshotName { group: 1, index: 150, term: 1, bytes: 0, checksum: 0 }));
         assert!(!snapshots.is_due(150, 1500));
         assert_eq!(snapshots.attempts.failures, 0);
     }
 
     #[test]
     fn d1_every_snapshot_stays_that_the_log_may_name_after_a_crash() {
-        let policy = SnapshotPolicy { possible: true, entries: 5, bytes: u64::MAX, trail: 0 };
+        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: u64::MAX, trail: 0 };
         let [first, second, third] =
             [10, 20, 30].map(|index| SnapshotName { group: 1, index, term: 1, bytes: 0, checksum: 0 });
         let mut snapshots = Snapshots::new(policy, 1, Some((first, ConfState::default())));
         for name in [second, third] {
             snapshots.begin(name.index, 0, ConfState::default());
-            assert!(snapshots.taken(name));
+            assert!(snapshots.handle_taken(name));
         }
         assert_eq!(snapshots.in_use(), [second, third, first], "no write that names them is durable yet");
         snapshots.record(second);
@@ -278,19 +288,19 @@ mod tests {
 
     #[test]
     fn a_disk_that_is_short_of_room_has_one_taken_without_a_trail() {
-        let policy = SnapshotPolicy { possible: true, entries: u64::MAX, bytes: u64::MAX, trail: 20 };
+        let policy = SnapshotPolicy { is_supported: true, entries: u64::MAX, bytes: u64::MAX, trail: 20 };
         let mut snapshots = Snapshots::new(policy, 1, None);
         for (is_short, begin) in [(false, 80), (true, 100), (false, 80)] {
             assert!(!snapshots.is_due(100, 1500));
-            snapshots.is_short = is_short;
+            snapshots.must_free_space = is_short;
             assert_eq!(snapshots.is_due(100, 1500), is_short);
-            assert_eq!(snapshots.begin_of_trail(100), begin);
+            assert_eq!(snapshots.trail_start(100), begin);
         }
     }
 
     #[test]
     fn a_large_state_is_written_once_the_log_has_grown_by_as_much() {
-        let policy = SnapshotPolicy { possible: true, entries: 5, bytes: 9000, trail: 0 };
+        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: 9000, trail: 0 };
         let long = |bytes| SnapshotName { group: 1, index: 10, term: 1, bytes, checksum: 0 };
         let snapshots = Snapshots::new(policy, 1, Some((long(700), ConfState::default())));
         assert!(!snapshots.is_due(14, 2000), "too few entries");
@@ -302,15 +312,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_of_earlier_snapshots_is_bounded_by_the_trail() {
-        let policy = SnapshotPolicy { possible: true, entries: 5, bytes: u64::MAX, trail: 20 };
+    fn the_list_of_earlier_snapshots_is_bounded_by_the_trail() {
+        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: u64::MAX, trail: 20 };
         let mut snapshots = Snapshots::new(policy, 1, None);
         for index in (6..5000).step_by(5) {
             snapshots.begin(index, 100 * index, ConfState::default());
             let name = SnapshotName { group: 1, index, term: 1, bytes: 0, checksum: 0 };
-            assert!(snapshots.taken(name));
-            assert_eq!(snapshots.begin_of_trail(index), index.saturating_sub(20));
-            assert!(snapshots.earlier.len() <= 4, "{:?}", snapshots.earlier);
+            assert!(snapshots.handle_taken(name));
+            assert_eq!(snapshots.trail_start(index), index.saturating_sub(20));
+            assert!(snapshots.earlier_positions.len() <= 4, "{:?}", snapshots.earlier_positions);
         }
     }
 }

@@ -1,5 +1,5 @@
 //! When a follower campaigns after its leader's process has ended
-//! ([`Engine::handle_ended`](super::Engine::handle_ended)).
+//! ([`Engine::handle_peer_process_ended`](super::Engine::handle_peer_process_ended)).
 //!
 //! The follower need not wait for an election timeout. But all followers detect the end at the same time, and two
 //! candidates can split the votes, especially on busy machines. So they take turns: the connected voter whose id
@@ -11,7 +11,7 @@ use fastrand::Rng;
 
 /// The pause between two followers' first attempts is an election timeout divided by this. In a local network, an
 /// election takes less time than that pause.
-const PART: u64 = 20;
+const PAUSES_PER_ELECTION_TIMEOUT: u64 = 20;
 
 /// The most early campaigns of one follower after a leader's process has ended.
 const ATTEMPTS_MAX: u32 = 4;
@@ -24,84 +24,85 @@ const ELECTION_TIMEOUT_MAX_NS: u64 = 3_600_000_000_000;
 
 /// State of a follower without a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SuccessionStage {
+enum Stage {
     /// The election timeout decides.
     Idle,
     /// The follower has yet to draw its next pause.
-    Draws,
+    NeedsPause,
     /// The follower campaigns after a pause.
-    Pauses { until_ns: u64 },
+    Pausing { until_ns: u64 },
 }
 
-/// Draws the pauses, from a seed.
+/// Decides when a follower campaigns before its election timeout. The pauses are drawn from a seed.
 #[derive(Debug)]
-pub struct Succession {
+pub struct EarlyCampaign {
     rng: Rng,
     /// The pause between the first attempts of two followers.
     pause_ns: u64,
-    stage: SuccessionStage,
+    stage: Stage,
     /// How many other followers have their turn before this one.
-    earlier: u64,
+    followers_ahead: u64,
     attempts: u32,
     /// Another candidate has asked for this node's vote.
-    has_rival: bool,
+    has_other_candidate: bool,
 }
 
-impl Succession {
+impl EarlyCampaign {
     pub fn new(seed: u64, election_timeout_ns: u64) -> Self {
-        let pause_ns = election_timeout_ns.min(ELECTION_TIMEOUT_MAX_NS) / PART;
+        let pause_ns = election_timeout_ns.min(ELECTION_TIMEOUT_MAX_NS) / PAUSES_PER_ELECTION_TIMEOUT;
         let rng = Rng::with_seed(seed ^ 0x5eed);
-        Self { rng, pause_ns, stage: SuccessionStage::Idle, earlier: 0, attempts: 0, has_rival: false }
+        Self { rng, pause_ns, stage: Stage::Idle, followers_ahead: 0, attempts: 0, has_other_candidate: false }
     }
 
-    /// The leader's process has ended, and `earlier` other followers have their turn before this one.
-    pub fn begin(&mut self, earlier: u64) {
-        (self.stage, self.earlier, self.attempts, self.has_rival) = (SuccessionStage::Draws, earlier, 0, false);
+    /// The leader's process has ended, and `followers_ahead` other followers have their turn before this one.
+    pub fn begin(&mut self, followers_ahead: u64) {
+        (self.stage, self.followers_ahead, self.attempts, self.has_other_candidate) =
+            (Stage::NeedsPause, followers_ahead, 0, false);
     }
 
     pub fn end(&mut self) {
-        self.stage = SuccessionStage::Idle;
+        self.stage = Stage::Idle;
     }
 
-    /// Another candidate that can win asks for this node's vote.
-    pub fn give_way(&mut self) {
-        if self.stage != SuccessionStage::Idle {
-            (self.stage, self.has_rival) = (SuccessionStage::Draws, true);
+    /// Postpones this node's campaign, because another candidate that can win has requested its vote.
+    pub fn yield_to_candidate(&mut self) {
+        if self.stage != Stage::Idle {
+            (self.stage, self.has_other_candidate) = (Stage::NeedsPause, true);
         }
     }
 
     /// A candidate whose log is less up to date asks for this node's vote. This node refuses it, and takes its own turn
     /// one pause earlier.
-    pub fn move_up(&mut self) {
+    pub fn advance_turn(&mut self) {
         match &mut self.stage {
-            SuccessionStage::Idle => {}
-            SuccessionStage::Draws => self.earlier = self.earlier.saturating_sub(1),
-            SuccessionStage::Pauses { until_ns } => *until_ns = until_ns.saturating_sub(self.pause_ns),
+            Stage::Idle => {}
+            Stage::NeedsPause => self.followers_ahead = self.followers_ahead.saturating_sub(1),
+            Stage::Pausing { until_ns } => *until_ns = until_ns.saturating_sub(self.pause_ns),
         }
     }
 
-    pub fn attempted(&mut self) {
+    pub fn record_attempt(&mut self) {
         self.attempts += 1;
-        self.stage = if self.attempts < ATTEMPTS_MAX { SuccessionStage::Draws } else { SuccessionStage::Idle };
+        self.stage = if self.attempts < ATTEMPTS_MAX { Stage::NeedsPause } else { Stage::Idle };
     }
 
     /// The pause is over, but the node cannot campaign yet.
-    pub fn look_again(&mut self, now_ns: u64) {
-        self.stage = SuccessionStage::Pauses { until_ns: now_ns.saturating_add(RECHECK_NS) };
+    pub fn recheck_later(&mut self, now_ns: u64) {
+        self.stage = Stage::Pausing { until_ns: now_ns.saturating_add(RECHECK_NS) };
     }
 
     /// Whether this node is to campaign now.
     pub fn is_due(&mut self, now_ns: u64) -> bool {
-        if self.stage == SuccessionStage::Draws {
+        if self.stage == Stage::NeedsPause {
             // If another candidate can win, this node gives it time: it pauses at least as long as after two attempts.
-            let pause_ns = match self.attempts.max(2 * u32::from(self.has_rival)) {
-                0 => self.pause_ns.saturating_mul(self.earlier),
+            let pause_ns = match self.attempts.max(2 * u32::from(self.has_other_candidate)) {
+                0 => self.pause_ns.saturating_mul(self.followers_ahead),
                 times => {
-                    let least_ns = self.pause_ns << (times - 1);
-                    least_ns.saturating_mul(self.earlier + 1).saturating_add(self.rng.u64(0..=least_ns / 2))
+                    let min_ns = self.pause_ns << (times - 1);
+                    min_ns.saturating_mul(self.followers_ahead + 1).saturating_add(self.rng.u64(0..=min_ns / 2))
                 }
             };
-            self.stage = SuccessionStage::Pauses { until_ns: now_ns.saturating_add(pause_ns) };
+            self.stage = Stage::Pausing { until_ns: now_ns.saturating_add(pause_ns) };
         }
         self.due_ns() <= now_ns
     }
@@ -109,8 +110,8 @@ impl Succession {
     /// When [`Self::is_due`] becomes true, or `u64::MAX`.
     pub fn due_ns(&self) -> u64 {
         match self.stage {
-            SuccessionStage::Pauses { until_ns } => until_ns,
-            SuccessionStage::Idle | SuccessionStage::Draws => u64::MAX,
+            Stage::Pausing { until_ns } => until_ns,
+            Stage::Idle | Stage::NeedsPause => u64::MAX,
         }
     }
 }
@@ -122,10 +123,10 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     /// How long a node pauses before each attempt.
-    fn pauses_ns(seed: u64, earlier: u64, mut before_each: impl FnMut(&mut Succession)) -> Vec<u64> {
-        let mut succession = Succession::new(seed, 1000 * MS);
+    fn pauses_ns(seed: u64, followers_ahead: u64, mut before_each: impl FnMut(&mut EarlyCampaign)) -> Vec<u64> {
+        let mut succession = EarlyCampaign::new(seed, 1000 * MS);
         assert!(!succession.is_due(u64::MAX - 1), "no leader has ended");
-        succession.begin(earlier);
+        succession.begin(followers_ahead);
         let (mut now_ns, mut pauses) = (0, Vec::new());
         loop {
             succession.is_due(now_ns);
@@ -139,7 +140,7 @@ mod tests {
             assert!(succession.is_due(due_ns));
             pauses.push(due_ns - now_ns);
             now_ns = due_ns;
-            succession.attempted();
+            succession.record_attempt();
         }
     }
 
@@ -164,16 +165,16 @@ mod tests {
 
     #[test]
     fn another_candidate_gets_its_time_however_often_it_asks() {
-        let drawn = pauses_ns(7, 0, |succession| (0..9).for_each(|_| succession.give_way()));
+        let drawn = pauses_ns(7, 0, |succession| (0..9).for_each(|_| succession.yield_to_candidate()));
         assert_between(&drawn, [(100, 150), (100, 150), (100, 150), (200, 300)]);
     }
 
     #[test]
-    fn a_turn_that_another_candidate_cannot_use_is_this_nodes() {
-        let mut succession = Succession::new(7, 1000 * MS);
+    fn a_follower_takes_the_turn_of_a_candidate_that_cannot_win() {
+        let mut succession = EarlyCampaign::new(7, 1000 * MS);
         succession.begin(1);
         assert!(!succession.is_due(0));
-        succession.move_up();
+        succession.advance_turn();
         assert!(succession.is_due(0));
     }
 }

@@ -24,7 +24,7 @@ impl Now {
     /// [`Self::epoch_ns`] of the peers. The cluster's wall-clock time is the median of all clocks, so that one wrong
     /// clock changes nothing. With an even number of clocks, it is the later of the two middle ones. So a clock that is
     /// behind does not set the cluster's time back, which would make timers claim past ticks again.
-    pub fn ahead_ns(&self, others: impl Iterator<Item = i64>) -> i64 {
+    pub fn clock_skew_ns(&self, others: impl Iterator<Item = i64>) -> i64 {
         let Some(own) = self.epoch_ns() else { return 0 };
         let mut all: Vec<_> = others.chain([own]).collect();
         all.sort_unstable();
@@ -34,7 +34,7 @@ impl Now {
 
 /// Computes a leader's stamps: the last stamp in its log at its election, plus the time since then.
 #[derive(Debug, Default)]
-pub struct Stamper(Option<LeaderTerm>);
+pub struct Timestamper(Option<LeaderTerm>);
 
 /// One term as the leader.
 #[derive(Debug)]
@@ -47,16 +47,16 @@ struct LeaderTerm {
     newest_ns: u64,
 }
 
-impl Stamper {
-    /// Whether [`Self::lead`] was called for `term`.
-    pub fn leads(&self, term: u64) -> bool {
+impl Timestamper {
+    /// Whether [`Self::begin_term`] was called for `term`.
+    pub fn is_in_term(&self, term: u64) -> bool {
         self.0.as_ref().is_some_and(|last| last.term == term)
     }
 
     /// Begins `term` as the leader. `log_ns` is the last stamp in this node's log. Stamps of overwritten entries are
     /// ignored, even if this node wrote them. An isolated leader's stamps can be far ahead: continuing from them would
     /// expire locks and sessions at once.
-    pub fn lead(&mut self, term: u64, log_ns: u64, now: Now) {
+    pub fn begin_term(&mut self, term: u64, log_ns: u64, now: Now) {
         let log_ns = match &self.0 {
             Some(last) if mutants::on(Mutant::StampFromCutOff) => log_ns.max(last.newest_ns),
             _ => log_ns,
@@ -65,13 +65,13 @@ impl Stamper {
     }
 
     /// The boottime at which this node's stamps reach `stamp_ns` in `term`; `u64::MAX` if `term` is not the term of the
-    /// last [`Self::lead`].
-    pub fn reaches_ns(&self, term: u64, stamp_ns: u64) -> u64 {
+    /// last [`Self::begin_term`].
+    pub fn boottime_at_stamp_ns(&self, term: u64, stamp_ns: u64) -> u64 {
         let last = self.0.as_ref().filter(|last| last.term == term);
         last.map_or(u64::MAX, |last| last.since_ns.saturating_add(stamp_ns.saturating_sub(last.base_ns)))
     }
 
-    /// The stamp for an entry that this node appends now, in the term of the last [`Self::lead`].
+    /// The stamp for an entry that this node appends now, in the term of the last [`Self::begin_term`].
     pub fn stamp(&mut self, now: Now) -> u64 {
         let Some(last) = &mut self.0 else { return 0 };
         let passed_ns = now.boottime_ns.saturating_sub(last.since_ns);
@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn one_clock_that_is_wrong_does_not_change_the_clusters_date() {
-        let ahead_ns = |own, others: &[i64]| Now { boottime_ns: 50, wall_ns: own }.ahead_ns(others.iter().copied());
+        let ahead_ns =
+            |own, others: &[i64]| Now { boottime_ns: 50, wall_ns: own }.clock_skew_ns(others.iter().copied());
         assert_eq!(ahead_ns(1_050, &[]), 0, "alone, it is right");
         assert_eq!((ahead_ns(9_050, &[1_000, 1_001]), ahead_ns(1_050, &[9_000, 1_001])), (7_999, -1));
         assert_eq!((ahead_ns(150, &[1_000, 1_001]), ahead_ns(1_050, &[100, 1_001])), (-900, 0));
@@ -100,21 +101,21 @@ mod tests {
 
     #[test]
     fn a_new_leader_goes_on_from_the_last_stamp_in_its_log_whatever_its_own_clock_says() {
-        let mut stamper = Stamper::default();
-        stamper.lead(2, 5_000, at(100));
+        let mut stamper = Timestamper::default();
+        stamper.begin_term(2, 5_000, at(100));
         assert_eq!(stamper.stamp(at(100)), 5_000);
         assert_eq!(stamper.stamp(at(150)), 5_050);
-        assert_eq!(stamper.reaches_ns(2, 5_060), 160);
-        stamper.lead(4, 9_000, at(1_000_000));
+        assert_eq!(stamper.boottime_at_stamp_ns(2, 5_060), 160);
+        stamper.begin_term(4, 9_000, at(1_000_000));
         assert_eq!(stamper.stamp(at(1_000_000)), 9_000, "time spent as a follower does not count twice");
         assert_eq!(stamper.stamp(at(1_000_001)), 9_001);
-        assert_eq!(stamper.reaches_ns(2, 10_000), u64::MAX, "it leads in that term no more");
+        assert_eq!(stamper.boottime_at_stamp_ns(2, 10_000), u64::MAX, "it leads in that term no more");
     }
 
     #[test]
-    fn a_clock_that_jumps_back_does_not_take_the_log_along() {
-        let mut stamper = Stamper::default();
-        stamper.lead(1, 0, at(1_000));
+    fn stamps_do_not_decrease_when_the_clock_jumps_back() {
+        let mut stamper = Timestamper::default();
+        stamper.begin_term(1, 0, at(1_000));
         assert_eq!(stamper.stamp(at(3_000)), 2_000);
         assert_eq!(stamper.stamp(at(500)), 2_000);
     }

@@ -32,20 +32,20 @@ pub struct Transfers {
     id: NodeId,
     stage: TransferStage,
     /// The target that a call names. Without one, the target is the voter with the longest log.
-    wanted: Option<NodeId>,
+    requested_target: Option<NodeId>,
     /// The commit index at the last tick.
     committed: u64,
     /// This node closes, and tries to transfer leadership until this deadline.
-    leaves_until: Option<u64>,
-    /// The voters to which this node has transferred leadership while it closes. Each gets it once: nodes that close
-    /// together would otherwise pass it back and forth.
-    successors: BTreeSet<NodeId>,
+    closing_until_ns: Option<u64>,
+    /// The voters to which this node has transferred leadership while it closes. Each is a target only once: nodes that
+    /// close together would otherwise pass it back and forth.
+    past_targets: BTreeSet<NodeId>,
     /// This node is losing its vote, and transfers leadership to one of these voters first.
-    aside: BTreeSet<NodeId>,
+    step_down_targets: BTreeSet<NodeId>,
     election_ticks: usize,
-    /// Ticks until this node may start another transfer to `aside`. Without this pause, two nodes that lose their votes
-    /// could pass leadership back and forth.
-    aside_rest_ticks: usize,
+    /// Ticks until this node may start another transfer to `step_down_targets`. Without this pause, two nodes that lose
+    /// their votes could pass leadership back and forth.
+    step_down_pause_ticks: usize,
 }
 
 impl Transfers {
@@ -55,31 +55,31 @@ impl Transfers {
 
     pub fn tick(&mut self, committed: u64) {
         self.committed = committed;
-        self.aside_rest_ticks = self.aside_rest_ticks.saturating_sub(1);
+        self.step_down_pause_ticks = self.step_down_pause_ticks.saturating_sub(1);
     }
 
     /// Handles a call to make `to` the leader; `None` means any other voter. Returns the answer if it is known at once.
-    pub fn ask(
+    pub fn handle_call(
         &mut self,
         raw: &RawNode<LogView>,
-        routes: &BTreeSet<NodeId>,
+        connected: &BTreeSet<NodeId>,
         token: Token,
         to: Option<NodeId>,
     ) -> Option<Effect> {
-        if let Err(reason) = self.check(raw, routes, to) {
+        if let Err(reason) = self.check(raw, connected, to) {
             return Some(Effect::Ended(token, CallEnd::Failed(Failure::Transfer { reason })));
         }
         if to == Some(self.id) {
             return Some(Effect::Ended(token, CallEnd::Transferred(self.id)));
         }
-        self.wanted = self.wanted.or(to);
+        self.requested_target = self.requested_target.or(to);
         if self.stage == TransferStage::Idle {
             self.stage = TransferStage::Waiting { term: raw.raft.term };
         }
         None
     }
 
-    fn check(&self, raw: &RawNode<LogView>, routes: &BTreeSet<NodeId>, to: Option<NodeId>) -> Result<(), String> {
+    fn check(&self, raw: &RawNode<LogView>, connected: &BTreeSet<NodeId>, to: Option<NodeId>) -> Result<(), String> {
         let raft = &raw.raft;
         if raft.state != StateRole::Leader {
             return Err(match raft.leader_id {
@@ -88,64 +88,64 @@ impl Transfers {
             });
         }
         match to {
-            None => self.has_target(raw, routes),
+            None => self.check_any_target(raw, connected),
             Some(to) => {
-                has_vote(raw, to)?;
+                check_voter(raw, to)?;
                 if to == self.id {
                     return Ok(());
                 }
                 let under_way = match self.stage {
                     TransferStage::Started { to, .. } => Some(to),
-                    TransferStage::Idle | TransferStage::Waiting { .. } => self.wanted,
+                    TransferStage::Idle | TransferStage::Waiting { .. } => self.requested_target,
                 };
                 match under_way.filter(|other| *other != to) {
                     Some(other) => Err(format!("leadership is on its way to node {other}: wait for that transfer")),
-                    None => reachable(routes, to),
+                    None => check_connected(connected, to),
                 }
             }
         }
     }
 
-    fn has_target(&self, raw: &RawNode<LogView>, routes: &BTreeSet<NodeId>) -> Result<(), String> {
+    fn check_any_target(&self, raw: &RawNode<LogView>, connected: &BTreeSet<NodeId>) -> Result<(), String> {
         let voters = raw.raft.prs().conf().voters();
         if voters.ids().iter().all(|voter| voter == self.id) {
             return Err("this node is the only voting member, so no other node can lead".into());
         }
-        match voters.ids().iter().any(|voter| self.may_succeed(voter) && routes.contains(&voter)) {
+        match voters.ids().iter().any(|voter| self.is_eligible_target(voter) && connected.contains(&voter)) {
             true => Ok(()),
             false => Err("no other voting member is connected: try again once one is".into()),
         }
     }
 
-    fn may_succeed(&self, voter: NodeId) -> bool {
-        voter != self.id && !self.successors.contains(&voter)
+    fn is_eligible_target(&self, voter: NodeId) -> bool {
+        voter != self.id && !self.past_targets.contains(&voter)
     }
 
     /// This node closes, and transfers leadership first if it leads. It gives up at `deadline_ns`.
-    pub fn leave(&mut self, deadline_ns: u64) {
-        self.leaves_until = Some(self.leaves_until.map_or(deadline_ns, |earlier| earlier.min(deadline_ns)));
+    pub fn prepare_to_close(&mut self, deadline_ns: u64) {
+        self.closing_until_ns = Some(self.closing_until_ns.map_or(deadline_ns, |earlier| earlier.min(deadline_ns)));
     }
 
     /// This node, if it leads, transfers leadership to one of `voters`. An empty set cancels that.
     pub fn transfer_away(&mut self, voters: BTreeSet<NodeId>, calls: &WaitingCalls<()>) {
-        let is_off = voters.is_empty() && !self.aside.is_empty();
-        self.aside = voters;
-        if is_off && calls.is_empty() && self.leaves_until.is_none() {
+        let is_cancelled = voters.is_empty() && !self.step_down_targets.is_empty();
+        self.step_down_targets = voters;
+        if is_cancelled && calls.is_empty() && self.closing_until_ns.is_none() {
             if let TransferStage::Waiting { .. } = self.stage {
                 self.stage = TransferStage::Idle;
             }
         }
     }
 
-    /// The target that a call has named. A node that closes takes any voter.
-    fn named(&self) -> Option<NodeId> {
-        self.wanted.filter(|_| self.leaves_until.is_none())
+    /// The target that a call has named; `None` while this node closes, because any voter will do then.
+    fn required_target(&self) -> Option<NodeId> {
+        self.requested_target.filter(|_| self.closing_until_ns.is_none())
     }
 
     /// The connection to `peer` has ended or changed: the TimeoutNow message that makes the peer campaign may be lost.
-    pub fn route_lost(&mut self, raw: &mut RawNode<LogView>, peer: NodeId) {
+    pub fn handle_disconnected(&mut self, raw: &mut RawNode<LogView>, peer: NodeId) {
         if let TransferStage::Started { term, to } = self.stage {
-            if to == peer && leads(raw, term) {
+            if to == peer && is_leader_in(raw, term) {
                 raw.raft.abort_leader_transfer();
                 self.stage = TransferStage::Waiting { term };
             }
@@ -153,44 +153,46 @@ impl Transfers {
     }
 
     /// Continues the transfer. Call this after every event.
-    pub fn work(
+    pub fn advance(
         &mut self,
         raw: &mut RawNode<LogView>,
-        routes: &BTreeSet<NodeId>,
+        connected: &BTreeSet<NodeId>,
         calls: &mut WaitingCalls<()>,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some(over) = self.over(raw, routes, calls) {
-            self.successors.extend(over.iter().filter(|_| self.leaves_until.is_some()));
+        if let Some(outcome) = self.outcome(raw, connected, calls) {
+            self.past_targets.extend(outcome.iter().filter(|_| self.closing_until_ns.is_some()));
             self.stage = TransferStage::Idle;
-            self.wanted = None;
-            effects.extend(calls.take_all().into_iter().map(|(Waiter { token, .. }, ())| match &over {
+            self.requested_target = None;
+            effects.extend(calls.take_all().into_iter().map(|(Waiter { token, .. }, ())| match &outcome {
                 Ok(leader) => Effect::Ended(token, CallEnd::Transferred(*leader)),
                 Err(reason) => Effect::Ended(token, CallEnd::Failed(Failure::Transfer { reason: reason.clone() })),
             }));
         }
         let raft = &raw.raft;
         let is_leader = raft.state == StateRole::Leader;
-        let leaves = self.leaves_until.is_some() || (!self.aside.is_empty() && self.aside_rest_ticks == 0);
-        let leaves = leaves && is_leader && self.stage == TransferStage::Idle;
-        if leaves && self.has_target(raw, routes).is_ok() {
+        let should_start =
+            self.closing_until_ns.is_some() || (!self.step_down_targets.is_empty() && self.step_down_pause_ticks == 0);
+        let should_start = should_start && is_leader && self.stage == TransferStage::Idle;
+        if should_start && self.check_any_target(raw, connected).is_ok() {
             self.stage = TransferStage::Waiting { term: raw.raft.term };
         }
         if let TransferStage::Waiting { term } = self.stage {
-            if let Some(to) = self.target(raw, routes).filter(|_| leads(raw, term)) {
+            if let Some(to) = self.best_target(raw, connected).filter(|_| is_leader_in(raw, term)) {
                 raw.transfer_leader(to);
-                if !self.aside.is_empty() {
-                    self.aside_rest_ticks = self.election_ticks;
+                if !self.step_down_targets.is_empty() {
+                    self.step_down_pause_ticks = self.election_ticks;
                 }
                 self.stage = TransferStage::Started { term, to };
             }
         }
     }
 
-    fn over(
+    /// The new leader, or why the transfer has failed; `None` if there is no transfer, or it has not ended.
+    fn outcome(
         &self,
         raw: &RawNode<LogView>,
-        routes: &BTreeSet<NodeId>,
+        connected: &BTreeSet<NodeId>,
         calls: &WaitingCalls<()>,
     ) -> Option<Result<NodeId, String>> {
         let (term, to) = match self.stage {
@@ -199,17 +201,17 @@ impl Transfers {
             TransferStage::Started { term, to } => (term, Some(to)),
         };
         let raft = &raw.raft;
-        if !leads(raw, term) {
+        if !is_leader_in(raw, term) {
             return match raft.leader_id {
                 // If the other voters are closing, too, this node does not wait for them.
-                raft::INVALID_ID if calls.is_empty() => self.has_target(raw, routes).err().map(Err),
+                raft::INVALID_ID if calls.is_empty() => self.check_any_target(raw, connected).err().map(Err),
                 // An election is under way.
                 raft::INVALID_ID => None,
                 leader if leader == self.id => Some(Err("this node was elected again: try again".into())),
                 leader => Some(Ok(leader)),
             };
         }
-        match (to, self.named()) {
+        match (to, self.required_target()) {
             (Some(to), _) if raft.lead_transferee != Some(to) && !mutants::on(Mutant::IgnoreAbortedTransfer) => {
                 let reason =
                     "did not take over within an election timeout, so this node still leads: see the target's log";
@@ -217,14 +219,17 @@ impl Transfers {
             }
             (Some(_), _) => None,
             // The target may have lost its vote or its connection.
-            (None, Some(wanted)) => has_vote(raw, wanted).and_then(|()| reachable(routes, wanted)).err().map(Err),
-            (None, None) => self.has_target(raw, routes).err().map(Err),
+            (None, Some(requested_target)) => check_voter(raw, requested_target)
+                .and_then(|()| check_connected(connected, requested_target))
+                .err()
+                .map(Err),
+            (None, None) => self.check_any_target(raw, connected).err().map(Err),
         }
     }
 
     /// The ready voter with the longest log. The longest is best, because raft-rs takes no proposals until the target
     /// has the rest of the log.
-    fn target(&self, raw: &RawNode<LogView>, routes: &BTreeSet<NodeId>) -> Option<NodeId> {
+    fn best_target(&self, raw: &RawNode<LogView>, connected: &BTreeSet<NodeId>) -> Option<NodeId> {
         let raft = &raw.raft;
         // The target would ignore the request while a membership change is not applied.
         if raft.has_pending_conf() {
@@ -232,18 +237,19 @@ impl Transfers {
         }
         let prs = raft.prs();
         let voters = prs.conf().voters().ids();
-        let others = voters.iter().filter(|voter| self.may_succeed(*voter));
-        let others = others.filter(|voter| self.aside.is_empty() || self.aside.contains(voter));
-        let ready = others.filter(|voter| self.named().is_none_or(|named| named == *voter)).filter_map(|voter| {
-            let progress = prs.get(voter).filter(|_| routes.contains(&voter))?;
-            let is_near = match progress.state {
-                ProgressState::Replicate => progress.matched >= self.committed,
-                // After a reconnect raft-rs stays in this state until there is something to send.
-                ProgressState::Probe => progress.matched == raft.raft_log.last_index(),
-                ProgressState::Snapshot => false,
-            };
-            (is_near && progress.recent_active).then_some((progress.matched, voter))
-        });
+        let others = voters.iter().filter(|voter| self.is_eligible_target(*voter));
+        let others = others.filter(|voter| self.step_down_targets.is_empty() || self.step_down_targets.contains(voter));
+        let ready =
+            others.filter(|voter| self.required_target().is_none_or(|named| named == *voter)).filter_map(|voter| {
+                let progress = prs.get(voter).filter(|_| connected.contains(&voter))?;
+                let is_caught_up = match progress.state {
+                    ProgressState::Replicate => progress.matched >= self.committed,
+                    // After a reconnect raft-rs stays in this state until there is something to send.
+                    ProgressState::Probe => progress.matched == raft.raft_log.last_index(),
+                    ProgressState::Snapshot => false,
+                };
+                (is_caught_up && progress.recent_active).then_some((progress.matched, voter))
+            });
         ready.max().map(|(_, voter)| voter)
     }
 
@@ -252,8 +258,8 @@ impl Transfers {
     }
 
     /// When a closing node gives up the transfer, or `u64::MAX`.
-    pub fn leaves_until_ns(&self) -> u64 {
-        self.leaves_until.unwrap_or(u64::MAX)
+    pub fn close_deadline_ns(&self) -> u64 {
+        self.closing_until_ns.unwrap_or(u64::MAX)
     }
 
     /// Ends calls whose deadline has passed. If no call is left, and this node neither closes nor loses its vote, the
@@ -265,48 +271,48 @@ impl Transfers {
         calls: &mut WaitingCalls<()>,
         failed: &mut impl FnMut(Token, Failure),
     ) {
-        if now_ns < calls.next_deadline_ns().min(self.leaves_until_ns()) {
+        if now_ns < calls.next_deadline_ns().min(self.close_deadline_ns()) {
             return;
         }
-        self.leaves_until.take_if(|deadline_ns| *deadline_ns <= now_ns);
-        let reason = self.what_is_missing(raw);
+        self.closing_until_ns.take_if(|deadline_ns| *deadline_ns <= now_ns);
+        let reason = self.timeout_reason(raw);
         calls.expire(now_ns, |token, ()| failed(token, Failure::TimedOutUnsent { reason: reason.clone() }));
-        self.wanted.take_if(|_| calls.is_empty());
-        if calls.is_empty() && self.leaves_until.is_none() && self.aside.is_empty() {
-            self.give_up(raw);
+        self.requested_target.take_if(|_| calls.is_empty());
+        if calls.is_empty() && self.closing_until_ns.is_none() && self.step_down_targets.is_empty() {
+            self.abort(raw);
         }
     }
 
-    fn what_is_missing(&self, raw: &RawNode<LogView>) -> String {
+    fn timeout_reason(&self, raw: &RawNode<LogView>) -> String {
         let last = raw.raft.raft_log.last_index();
         let matched = |to| raw.raft.prs().get(to).map_or(0, |progress| progress.matched);
-        match (self.stage, self.named()) {
+        match (self.stage, self.required_target()) {
             (TransferStage::Started { to, .. }, _) => format!("node {to} has not taken over yet"),
             (_, Some(to)) => format!("node {to} has entries through {} of {last} only", matched(to)),
             (_, None) => "no other voting member has caught up".into(),
         }
     }
 
-    fn give_up(&mut self, raw: &mut RawNode<LogView>) {
+    fn abort(&mut self, raw: &mut RawNode<LogView>) {
         if let TransferStage::Started { term, .. } = self.stage {
-            if leads(raw, term) {
+            if is_leader_in(raw, term) {
                 raw.raft.abort_leader_transfer();
             }
         }
         self.stage = TransferStage::Idle;
-        self.wanted = None;
+        self.requested_target = None;
     }
 
     pub fn close(&mut self) {
-        (self.stage, self.wanted) = (TransferStage::Idle, None);
+        (self.stage, self.requested_target) = (TransferStage::Idle, None);
     }
 }
 
-fn leads(raw: &RawNode<LogView>, term: u64) -> bool {
+fn is_leader_in(raw: &RawNode<LogView>, term: u64) -> bool {
     raw.raft.state == StateRole::Leader && raw.raft.term == term
 }
 
-fn has_vote(raw: &RawNode<LogView>, to: NodeId) -> Result<(), String> {
+fn check_voter(raw: &RawNode<LogView>, to: NodeId) -> Result<(), String> {
     let voters = raw.raft.prs().conf().voters();
     if voters.contains(to) {
         return Ok(());
@@ -316,8 +322,8 @@ fn has_vote(raw: &RawNode<LogView>, to: NodeId) -> Result<(), String> {
     Err(format!("node {to} is not a voting member: name one of {names:?}, or none"))
 }
 
-fn reachable(routes: &BTreeSet<NodeId>, to: NodeId) -> Result<(), String> {
-    match routes.contains(&to) {
+fn check_connected(connected: &BTreeSet<NodeId>, to: NodeId) -> Result<(), String> {
+    match connected.contains(&to) {
         true => Ok(()),
         false => Err(format!("node {to} is not connected to this node: name another one, or try again once it is")),
     }

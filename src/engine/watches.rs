@@ -9,22 +9,22 @@ use super::{NodeId, Token};
 #[derive(Debug, Default)]
 pub struct Watches {
     /// Calls that wait until a claim is granted or ends, by the claim's owner and id.
-    claims: BTreeMap<(NodeId, ClaimId), Vec<(Token, Until)>>,
+    claims: BTreeMap<(NodeId, ClaimId), Vec<(Token, WatchUntil)>>,
     /// Calls that wait until a lock's holders change, by the lock's name. Each has the fencing tokens that it last saw.
     holders: BTreeMap<String, Vec<(Token, Vec<u64>)>>,
 }
 
-/// What ends the wait for a claim, besides the end of the claim.
+/// The event that a call waits for. The end of the claim always ends the wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Until {
+pub enum WatchUntil {
     /// The claim is granted.
     Holds,
     /// Only the end of the claim ends the wait.
-    Gone,
+    Ended,
 }
 
 /// A call with its answer.
-pub type Answered = (Token, ClaimAnswer);
+pub type AnsweredCall = (Token, ClaimAnswer);
 
 impl Watches {
     /// Adds the call `token`, which waits for `claim`. If the answer is known already, returns it instead.
@@ -33,12 +33,12 @@ impl Watches {
         table: &Coordination,
         token: Token,
         claim: (NodeId, ClaimId),
-        until: Until,
-    ) -> Option<Answered> {
-        let answer = table.answer_now(claim.0, claim.1);
+        until: WatchUntil,
+    ) -> Option<AnsweredCall> {
+        let answer = table.claim_state(claim.0, claim.1);
         let waits = match until {
-            Until::Holds => answer == ClaimAnswer::Waits,
-            Until::Gone => answer != ClaimAnswer::Lapsed,
+            WatchUntil::Holds => answer == ClaimAnswer::Waits,
+            WatchUntil::Ended => answer != ClaimAnswer::NotHeld,
         };
         if waits {
             self.claims.entry(claim).or_default().push((token, until));
@@ -49,9 +49,15 @@ impl Watches {
 
     /// Adds the call `token`, which waits until the fencing tokens of the holders of lock `name` differ from `seen`. If
     /// the answer is known already, returns it instead.
-    pub fn add_name(&mut self, table: &Coordination, token: Token, name: String, seen: Vec<u64>) -> Option<Answered> {
+    pub fn add_name(
+        &mut self,
+        table: &Coordination,
+        token: Token,
+        name: String,
+        seen: Vec<u64>,
+    ) -> Option<AnsweredCall> {
         let holders = table.holders(&name);
-        if are(holders, &seen) {
+        if have_tokens(holders, &seen) {
             self.holders.entry(name).or_default().push((token, seen));
             return None;
         }
@@ -59,9 +65,9 @@ impl Watches {
     }
 
     /// Takes the calls that `event` answers.
-    pub fn take(&mut self, table: &Coordination, event: &CoordinationEvent) -> Vec<Answered> {
+    pub fn take(&mut self, table: &Coordination, event: &CoordinationEvent) -> Vec<AnsweredCall> {
         let claim = match event {
-            CoordinationEvent::Holds(Holder { owner, claim, .. }) | CoordinationEvent::Gone(owner, claim) => {
+            CoordinationEvent::Holds(Holder { owner, claim, .. }) | CoordinationEvent::Ended(owner, claim) => {
                 (*owner, *claim)
             }
             CoordinationEvent::Holders(name) => return self.take_name(table, name),
@@ -70,10 +76,10 @@ impl Watches {
         waiting.filter_map(|(token, until)| self.add_claim(table, token, claim, until)).collect()
     }
 
-    fn take_name(&mut self, table: &Coordination, name: &str) -> Vec<Answered> {
+    fn take_name(&mut self, table: &Coordination, name: &str) -> Vec<AnsweredCall> {
         let Some(waiting) = self.holders.remove(name) else { return Vec::new() };
         let holders = table.holders(name);
-        let (wait, answered): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|(_, seen)| are(holders, seen));
+        let (wait, answered): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|(_, seen)| have_tokens(holders, seen));
         if !wait.is_empty() {
             self.holders.insert(name.to_owned(), wait);
         }
@@ -81,23 +87,23 @@ impl Watches {
     }
 
     /// A snapshot has replaced the table of locks. Takes the calls that the new `table` answers.
-    pub fn replaced(&mut self, table: &Coordination) -> Vec<Answered> {
+    pub fn take_after_install(&mut self, table: &Coordination) -> Vec<AnsweredCall> {
         let claims = std::mem::take(&mut self.claims);
         let claims = claims.into_iter().flat_map(|(claim, waiting)| waiting.into_iter().map(move |it| (claim, it)));
-        let again = claims.filter_map(|(claim, (token, until))| self.add_claim(table, token, claim, until));
-        let mut answered = again.collect::<Vec<_>>();
+        let rechecked = claims.filter_map(|(claim, (token, until))| self.add_claim(table, token, claim, until));
+        let mut answered = rechecked.collect::<Vec<_>>();
         let names = self.holders.keys().cloned().collect::<Vec<_>>();
         answered.extend(names.iter().flat_map(|name| self.take_name(table, name)));
         answered
     }
 
-    pub fn forget(&mut self, is_over: impl Fn(Token) -> bool) {
+    pub fn drop_abandoned(&mut self, is_abandoned: impl Fn(Token) -> bool) {
         self.claims.retain(|_, waiting| {
-            waiting.retain(|(token, _)| !is_over(*token));
+            waiting.retain(|(token, _)| !is_abandoned(*token));
             !waiting.is_empty()
         });
         self.holders.retain(|_, waiting| {
-            waiting.retain(|(token, _)| !is_over(*token));
+            waiting.retain(|(token, _)| !is_abandoned(*token));
             !waiting.is_empty()
         });
     }
@@ -110,6 +116,6 @@ impl Watches {
     }
 }
 
-fn are(holders: &[Holder], seen: &[u64]) -> bool {
+fn have_tokens(holders: &[Holder], seen: &[u64]) -> bool {
     holders.iter().map(|holder| holder.token).eq(seen.iter().copied())
 }

@@ -21,12 +21,12 @@ pub fn listening_at(port: u16) -> Vec<(u32, String)> {
 fn run(args: &[&OsStr]) -> Vec<(u32, String)> {
     let mut command = Command::new(PROGRAM);
     command.args(["-w", "-n", "-P", "-F", "pc"]).args(args).stdin(Stdio::null());
-    command.output().map_or_else(|_| Vec::new(), |output| processes(&String::from_utf8_lossy(&output.stdout)))
+    command.output().map_or_else(|_| Vec::new(), |output| parse_processes(&String::from_utf8_lossy(&output.stdout)))
 }
 
 /// Parses the output. The first letter of a line is its type: `p` for a process' id, and then `c` for its name. Other
 /// lines are ignored.
-fn processes(text: &str) -> Vec<(u32, String)> {
+fn parse_processes(text: &str) -> Vec<(u32, String)> {
     let mut found = Vec::<(u32, String)>::new();
     for line in text.lines() {
         if let Some(id) = line.strip_prefix('p').and_then(|id| id.parse().ok()) {
@@ -43,14 +43,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn its_answer_is_read() {
-        let found = processes("p4711\ncpython3.13\nf12\np4712\ncmy program\nf3\nf4\n");
+    fn the_output_of_lsof_is_parsed() {
+        let found = parse_processes("p4711\ncpython3.13\nf12\np4712\ncmy program\nf3\nf4\n");
         assert_eq!(found, [(4711, "python3.13".to_owned()), (4712, "my program".to_owned())]);
-        assert!(processes("").is_empty() && processes("lsof: unknown\ncnobody\n").is_empty());
+        assert!(parse_processes("").is_empty() && parse_processes("lsof: unknown\ncnobody\n").is_empty());
     }
 
     #[test]
-    fn this_process_is_found_where_the_program_is() {
+    fn this_process_is_found_if_lsof_is_installed() {
         if Command::new(PROGRAM).arg("-v").output().is_err() {
             return;
         }

@@ -31,12 +31,12 @@ fn find(is_match: impl Fn(&Path) -> bool) -> Vec<(u32, String)> {
     found
 }
 
-/// The target of the links in `/proc` for a socket's descriptors, from the socket's line in `/proc/net/tcp`; `None` if
-/// the socket does not listen on `port`.
+/// Parses a socket's line in `/proc/net/tcp`. Returns `socket:[INODE]`, to which its descriptors link; `None` if the
+/// socket does not listen on `port`.
 fn socket_listening_at(line: &str, port: u16) -> Option<String> {
-    const LISTENS: &str = "0A";
+    const TCP_LISTEN_STATE: &str = "0A";
     let fields = line.split_ascii_whitespace().collect::<Vec<_>>();
     let (_, found) = fields.get(1)?.rsplit_once(':')?;
-    let is_match = u16::from_str_radix(found, 16) == Ok(port) && fields.get(3) == Some(&LISTENS);
+    let is_match = u16::from_str_radix(found, 16) == Ok(port) && fields.get(3) == Some(&TCP_LISTEN_STATE);
     is_match.then(|| Some(format!("socket:[{}]", fields.get(9)?)))?
 }

@@ -36,17 +36,17 @@ pub struct Histogram {
 
 impl Histogram {
     /// Adds a duration.
-    pub fn observe(&mut self, took_ns: u64) {
-        let bucket = BOUNDS_NS.partition_point(|bound| *bound < took_ns);
+    pub fn observe(&mut self, duration_ns: u64) {
+        let bucket = BOUNDS_NS.partition_point(|bound| *bound < duration_ns);
         if let Some(count) = self.counts.get_mut(bucket) {
             *count += 1;
         }
-        self.sum_ns = self.sum_ns.saturating_add(took_ns);
+        self.sum_ns = self.sum_ns.saturating_add(duration_ns);
     }
 
     /// The sum of both histograms.
     #[must_use]
-    pub fn and(mut self, other: &Self) -> Self {
+    pub fn merged(mut self, other: &Self) -> Self {
         self.counts.iter_mut().zip(other.counts).for_each(|(count, more)| *count += more);
         self.sum_ns = self.sum_ns.saturating_add(other.sum_ns);
         self
@@ -61,10 +61,10 @@ mod tests {
     fn a_bucket_counts_up_to_its_bound_and_the_last_one_everything_beyond() {
         assert!(BOUNDS_NS.is_sorted());
         let mut histogram = Histogram::default();
-        for took_ns in [0, 50 * US, 50 * US + 1, 10_000 * MS, 10_000 * MS + 1, 1 << 40] {
-            histogram.observe(took_ns);
+        for duration_ns in [0, 50 * US, 50 * US + 1, 10_000 * MS, 10_000 * MS + 1, 1 << 40] {
+            histogram.observe(duration_ns);
         }
-        assert_eq!(histogram.and(&histogram).counts[17], 4);
+        assert_eq!(histogram.merged(&histogram).counts[17], 4);
         let counts = histogram.counts;
         assert_eq!((counts[0], counts[1], counts[16], counts[17]), (2, 1, 1, 2));
         assert_eq!((counts.iter().sum::<u64>(), histogram.sum_ns), (6, 20_000_100_002 + (1 << 40)));

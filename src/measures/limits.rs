@@ -71,11 +71,11 @@ pub type Refusals = [u64; LIMITS.len()];
 
 /// The counters of one thread.
 #[derive(Debug, Default)]
-pub struct Limits(Cell<Refusals>);
+pub struct LimitCounters(Cell<Refusals>);
 
-impl Limits {
+impl LimitCounters {
     /// Counts a refusal.
-    pub fn reached(&self, limit: Limit) {
+    pub fn record_refusal(&self, limit: Limit) {
         let mut refusals = self.0.get();
         if let Some(count) = refusals.get_mut(limit as usize) {
             *count += 1;
@@ -94,12 +94,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_has_its_place_and_a_name_of_its_own() {
-        let limits = Limits::default();
-        for (place, (limit, name)) in LIMITS.into_iter().enumerate() {
-            assert_eq!(limit as usize, place, "{name}");
+    fn each_limit_has_its_position_and_a_unique_name() {
+        let limits = LimitCounters::default();
+        for (position, (limit, name)) in LIMITS.into_iter().enumerate() {
+            assert_eq!(limit as usize, position, "{name}");
             assert!(LIMITS.iter().filter(|(_, other)| *other == name).count() == 1, "{name}");
-            (0..=place).for_each(|_| limits.reached(limit));
+            (0..=position).for_each(|_| limits.record_refusal(limit));
         }
         assert!(limits.refusals().into_iter().eq(1..=LIMITS.len() as u64));
     }

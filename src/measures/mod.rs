@@ -4,4 +4,4 @@ mod histogram;
 mod limits;
 
 pub use self::histogram::{Histogram, BOUNDS_NS};
-pub use self::limits::{Limit, Limits, Refusals, LIMITS};
+pub use self::limits::{Limit, LimitCounters, Refusals, LIMITS};

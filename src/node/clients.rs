@@ -7,16 +7,16 @@ use std::time::Duration;
 use prost::Message;
 
 use super::output::ToClient;
-use super::{Moment, NodeSettings, Output, Replica, Routes, APPLY_BYTES};
+use super::{ClockReading, NodeSettings, Output, Replica, Routes, APPLY_BATCH_BYTES};
 use crate::engine::clients::{SessionAction, CLIENTS_MAX};
 use crate::engine::command::{ClientHeader, Command, CommandKind, KEY_LEN};
 use crate::engine::{coordination, group_table, CallEnd, Failure, NodeId, Reader, Token, FIRST_GROUP};
 use crate::ids::CLIENT_TOKEN;
 use crate::measures::Limit;
 use crate::mutants::{self, Mutant};
-use crate::port::{ApplicationAnswer, Completion, ForClients, CLAIM_TEXT_BYTES_MAX};
+use crate::port::{ApplicationAnswer, ClientCommandMetrics, Completion, CLAIM_TEXT_BYTES_MAX};
 use crate::transport::client::answers::{encode_claims, encode_range};
-use crate::transport::client::messages::{ClientAsk, ClientRequest, Problem, Requests};
+use crate::transport::client::messages::{ClientRead, ClientRequest, ReadFailure, Requests};
 
 /// The longest time to live of a client's session.
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -29,14 +29,14 @@ const RENEWAL_TIMEOUT_NS: u64 = 5_000_000_000;
 const RESUME_TIMEOUT_NS: u64 = 60_000_000_000;
 
 /// How many times the sessions of connected clients are renewed within the shortest time to live among them.
-const RENEWALS: u32 = 4;
+const RENEWALS_PER_TTL: u32 = 4;
 
 /// The most locks that one client may hold and wait for. They are limited because every snapshot contains them.
 /// Requests that are not applied yet are not counted, so a client can exceed the limit.
 const LOCKS_MAX: usize = 10_000;
 
 /// The reason that a client gets for failures without a more specific one.
-const INCOMPLETE: &str = "the node could not complete the call";
+const INCOMPLETE_REASON: &str = "the node could not complete the call";
 
 /// What a node knows about the clients of one group.
 #[derive(Default)]
@@ -49,19 +49,20 @@ pub(super) struct HostedClients {
     connected: BTreeMap<u64, ConnectedClient>,
     /// Calls to answer once the application has applied the entry at this index.
     waiting: Vec<(u64, WaitingCall)>,
-    renewed: Option<Duration>,
+    /// When the sessions were last renewed.
+    renewed_at: Option<Duration>,
 }
 
 /// What [`HostedClients`] uses of its node.
 pub(super) struct ClientContext<'a> {
     pub host: NodeId,
-    pub now: Moment,
+    pub now: ClockReading,
     pub settings: &'a NodeSettings,
     pub replica: &'a mut Replica,
     pub outputs: &'a mut VecDeque<Output>,
     pub routes: &'a dyn Routes,
     /// The commands of all clients, counted by outcome.
-    pub counts: &'a mut ForClients,
+    pub counts: &'a mut ClientCommandMetrics,
     /// The kinds of groups that this node's application uses, with the number of replicas of each.
     pub kinds: &'a BTreeMap<String, u64>,
 }
@@ -71,7 +72,7 @@ impl ClientContext<'_> {
         self.outputs.push_back(output);
     }
 
-    /// Hands something to the application of the group.
+    /// Passes a completion to the application of the group.
     fn deliver(&mut self, completion: Completion) {
         self.put(Output::Deliver(self.replica.group, completion));
     }
@@ -84,15 +85,15 @@ impl ClientContext<'_> {
         self.send(connection, ToClient::Answered { call, index: self.replica.application_applied, answer });
     }
 
-    fn fail_call(&mut self, connection: u64, call: u64, problem: Problem, reason: String) {
+    fn fail_call(&mut self, connection: u64, call: u64, problem: ReadFailure, reason: String) {
         self.send(connection, ToClient::Failed { call, problem, reason });
     }
 
-    fn count_applied(&mut self, begun_ns: Option<u64>) {
-        if let Some(begun_ns) = begun_ns {
+    fn count_applied(&mut self, arrived_ns: Option<u64>) {
+        if let Some(arrived_ns) = arrived_ns {
             let now_ns = self.now.clock.boottime_ns;
             self.counts.applied += 1;
-            self.counts.latency.observe(now_ns.saturating_sub(begun_ns));
+            self.counts.latency.observe(now_ns.saturating_sub(arrived_ns));
         }
     }
 
@@ -110,15 +111,15 @@ struct ConnectedClient {
     ttl: Duration,
     /// The client has an outcome for each of its commands below this number.
     floor: u64,
-    /// The last applied index that the client was sent; `None` if it does not follow the application's progress.
-    follows: Option<u64>,
+    /// The last applied index that was sent to the client; `None` if the client has not requested these updates.
+    reported_applied: Option<u64>,
     /// The session could not be opened. The next tick tries again.
     must_reopen: bool,
     /// Whether the client may close its session. A read-only client could have named the session of another client.
     owns_session: bool,
     /// When the client connected, and when its last call arrived.
-    since: Duration,
-    called: Duration,
+    connected_at: Duration,
+    last_call_at: Duration,
 }
 
 impl ConnectedClient {
@@ -138,12 +139,12 @@ enum ClientCall {
         connection: u64,
         session: NodeId,
     },
-    /// `begun_ns` is the time of arrival; `None` for commands about locks or groups, which are not measured.
+    /// `arrived_ns` is the time of arrival; `None` for commands about locks or groups, which are not measured.
     Propose {
         connection: u64,
         client: NodeId,
         number: u64,
-        begun_ns: Option<u64>,
+        arrived_ns: Option<u64>,
     },
     Ask {
         connection: u64,
@@ -191,7 +192,9 @@ impl HostedClients {
     ) -> impl Iterator<Item = (u64, NodeId, Duration, Duration)> + '_ {
         let ago = move |then| now.saturating_sub(then);
         let connected = self.connected.iter().filter(|(_, client)| client.session != 0);
-        connected.map(move |(connection, client)| (*connection, client.session, ago(client.since), ago(client.called)))
+        connected.map(move |(connection, client)| {
+            (*connection, client.session, ago(client.connected_at), ago(client.last_call_at))
+        })
     }
 
     fn next_token(&mut self) -> Token {
@@ -199,7 +202,7 @@ impl HostedClients {
         CLIENT_TOKEN | self.last_token
     }
 
-    fn begin(&mut self, call: ClientCall) -> Token {
+    fn register_call(&mut self, call: ClientCall) -> Token {
         let token = self.next_token();
         self.calls.insert(token, call);
         token
@@ -210,27 +213,29 @@ impl HostedClients {
     }
 }
 
-pub(super) fn is_clients(token: Token) -> bool {
+/// Whether the token has both bits of [`CLIENT_TOKEN`], as the tokens of clients' calls do.
+pub(super) fn is_client_token(token: Token) -> bool {
     token & CLIENT_TOKEN == CLIENT_TOKEN
 }
 
 impl HostedClients {
-    pub(super) fn take(&mut self, context: &mut ClientContext<'_>, connection: u64, requests: &Requests) {
+    /// Handles the requests that have arrived on a connection.
+    pub(super) fn handle_requests(&mut self, context: &mut ClientContext<'_>, connection: u64, requests: &Requests) {
         // Requests that the client's library sends by itself, such as renewals of locks, do not count as calls.
         let is_call = |request| match request {
             ClientRequest::Propose { kind, .. } => kind != CommandKind::Coordination,
             ClientRequest::Ask { ask, .. } => {
-                matches!(ask, ClientAsk::Barrier | ClientAsk::Range { .. } | ClientAsk::Query { .. })
+                matches!(ask, ClientRead::Barrier | ClientRead::Range { .. } | ClientRead::Query { .. })
             }
             _ => false,
         };
         if let Some(client) = self.connected.get_mut(&connection).filter(|_| requests.iter().any(is_call)) {
-            client.called = context.now.up;
+            client.last_call_at = context.now.uptime;
         }
         for request in requests.iter() {
             match request {
-                ClientRequest::Open { session, ttl_ns } => self.open(context, connection, session, ttl_ns),
-                // `Node::take_client` has handled it.
+                ClientRequest::Open { session, ttl_ns } => self.open_session(context, connection, session, ttl_ns),
+                // `Node::handle_client_requests` has handled it.
                 ClientRequest::OpenGroup { .. } => {}
                 ClientRequest::AnsweredBelow(floor) => {
                     if let Some(client) = self.connected.get_mut(&connection) {
@@ -238,25 +243,25 @@ impl HostedClients {
                     }
                 }
                 ClientRequest::Propose { number, kind, payload } => {
-                    self.propose_for(context, connection, number, kind, payload);
+                    self.handle_propose(context, connection, number, kind, payload);
                 }
                 ClientRequest::Ask { call, timeout_ms, ask } => {
-                    self.ask_for(context, connection, call, timeout_ms, ask)
+                    self.handle_ask(context, connection, call, timeout_ms, ask)
                 }
-                ClientRequest::Cancel { call: forgotten } => self.forget_calls(context, |call| match call {
+                ClientRequest::Cancel { call: cancelled } => self.forget_calls(context, |call| match call {
                     ClientCall::Ask { connection: of, call } | ClientCall::Query { connection: of, call, .. } => {
-                        (*of, *call) == (connection, forgotten)
+                        (*of, *call) == (connection, cancelled)
                     }
                     _ => false,
                 }),
                 ClientRequest::Follow => {
                     if let Some(client) = self.connected.get_mut(&connection) {
-                        client.follows = Some(0);
+                        client.reported_applied = Some(0);
                     }
                 }
                 ClientRequest::Close => {
                     if let Some(session) = self.connected.remove(&connection).and_then(|client| client.own_session()) {
-                        self.close(context, session);
+                        self.close_session(context, session);
                     }
                 }
             }
@@ -265,54 +270,63 @@ impl HostedClients {
 
     /// A client has disconnected. Its commands and its session continue, since it may connect again. Returns the
     /// session, if this client may close it.
-    pub(super) fn left(&mut self, context: &mut ClientContext<'_>, connection: u64) -> Option<NodeId> {
+    pub(super) fn handle_disconnect(&mut self, context: &mut ClientContext<'_>, connection: u64) -> Option<NodeId> {
         self.forget_calls(context, |call| call.connection() == connection);
         self.connected.remove(&connection)?.own_session()
     }
 
     /// Closes a session, which releases its locks.
-    pub(super) fn close(&mut self, context: &mut ClientContext<'_>, session: NodeId) {
+    pub(super) fn close_session(&mut self, context: &mut ClientContext<'_>, session: NodeId) {
         self.propose_session_action(context, &SessionAction::Close { client: session });
     }
 
-    fn forget_calls(&mut self, context: &mut ClientContext<'_>, is_over: impl Fn(&ClientCall) -> bool) {
+    fn forget_calls(&mut self, context: &mut ClientContext<'_>, predicate: impl Fn(&ClientCall) -> bool) {
         let Self { calls, waiting, .. } = self;
-        waiting.retain(|(_, waiting)| !is_over(&waiting.call));
+        waiting.retain(|(_, waiting)| !predicate(&waiting.call));
         let before = calls.len();
-        calls.retain(|_, call| !is_over(call));
+        calls.retain(|_, call| !predicate(call));
         if calls.len() < before {
-            context.replica.engine.handle_forgotten(|token| is_clients(token) && !calls.contains_key(&token));
+            context
+                .replica
+                .engine
+                .handle_abandoned_watches(|token| is_client_token(token) && !calls.contains_key(&token));
         }
     }
 
     // Sessions
 
-    pub(super) fn open(&mut self, context: &mut ClientContext<'_>, connection: u64, session: NodeId, ttl_ns: u64) {
+    pub(super) fn open_session(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        connection: u64,
+        session: NodeId,
+        ttl_ns: u64,
+    ) {
         let ttl = Duration::from_nanos(ttl_ns).clamp(context.settings.session_ttl_min, TTL_MAX);
         let client = ConnectedClient {
             session: 0,
             ttl,
             floor: 0,
-            follows: None,
+            reported_applied: None,
             must_reopen: false,
             owns_session: session == 0 || context.routes.client_may_write(connection),
-            since: context.now.up,
-            called: context.now.up,
+            connected_at: context.now.uptime,
+            last_call_at: context.now.uptime,
         };
         self.connected.insert(connection, client);
         if session == 0 {
-            self.open_anew(context, connection, ttl);
+            self.open_new_session(context, connection, ttl);
         } else {
             // This node may lag behind. So a read barrier comes before the check whether the session exists.
-            let token = self.begin(ClientCall::Resume { connection, session });
+            let token = self.register_call(ClientCall::Resume { connection, session });
             let deadline_ns = context.now.clock.boottime_ns.saturating_add(RESUME_TIMEOUT_NS);
             context.replica.engine.handle_read(Reader { token, deadline_ns });
         }
     }
 
-    fn open_anew(&mut self, context: &mut ClientContext<'_>, connection: u64, ttl: Duration) {
+    fn open_new_session(&mut self, context: &mut ClientContext<'_>, connection: u64, ttl: Duration) {
         let ttl_ns = u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX);
-        let token = self.begin(ClientCall::Open { connection });
+        let token = self.register_call(ClientCall::Open { connection });
         context.replica.engine.handle_proposal(
             token,
             Command::of(CommandKind::Client, &SessionAction::Open { ttl_ns }.encode()),
@@ -320,7 +334,7 @@ impl HostedClients {
         );
     }
 
-    fn opened(&mut self, context: &mut ClientContext<'_>, connection: u64, session: NodeId) {
+    fn on_session_opened(&mut self, context: &mut ClientContext<'_>, connection: u64, session: NodeId) {
         let Some(client) = self.connected.get_mut(&connection) else { return };
         client.session = session;
         let (applied, payload_bytes_max) =
@@ -331,7 +345,7 @@ impl HostedClients {
     }
 
     /// The client's session has expired: its commands take no effect any more, except those that were applied before.
-    fn expired(&mut self, context: &mut ClientContext<'_>, connection: u64) {
+    fn on_session_expired(&mut self, context: &mut ClientContext<'_>, connection: u64) {
         let Some(client) = self.connected.get_mut(&connection).filter(|client| client.session != 0) else { return };
         client.session = 0;
         self.forget_calls(context, |call| {
@@ -351,12 +365,13 @@ impl HostedClients {
 
     /// Whether [`Self::tick`] has anything to propose.
     pub(super) fn is_due(&self, now: Duration) -> bool {
-        self.connected.values().any(|client| client.must_reopen) || self.renews(now)
+        self.connected.values().any(|client| client.must_reopen) || self.is_renewal_due(now)
     }
 
-    fn renews(&self, now: Duration) -> bool {
+    fn is_renewal_due(&self, now: Duration) -> bool {
         let shortest = self.connected.values().map(|client| client.ttl).min();
-        let is_due = |ttl| self.renewed.is_none_or(|renewed| now.saturating_sub(renewed) >= ttl / RENEWALS);
+        let is_due =
+            |ttl| self.renewed_at.is_none_or(|renewed_at| now.saturating_sub(renewed_at) >= ttl / RENEWALS_PER_TTL);
         shortest.is_some_and(is_due)
     }
 
@@ -366,9 +381,9 @@ impl HostedClients {
             std::mem::take(&mut client.must_reopen).then_some((*connection, client.ttl))
         });
         let to_reopen = to_reopen.collect::<Vec<_>>();
-        to_reopen.into_iter().for_each(|(connection, ttl)| self.open_anew(context, connection, ttl));
-        if self.renews(context.now.up) {
-            self.renewed = Some(context.now.up);
+        to_reopen.into_iter().for_each(|(connection, ttl)| self.open_new_session(context, connection, ttl));
+        if self.is_renewal_due(context.now.uptime) {
+            self.renewed_at = Some(context.now.uptime);
             self.end_abandoned(context);
             let sessions = self.connected.values().map(|client| client.session);
             let clients = sessions.filter(|session| *session != 0).collect::<Vec<_>>();
@@ -382,10 +397,10 @@ impl HostedClients {
     fn end_abandoned(&mut self, context: &mut ClientContext<'_>) {
         let mut ended = BTreeMap::new();
         self.calls.retain(|token, call| {
-            let ClientCall::Propose { connection, number, begun_ns, .. } = call else { return true };
+            let ClientCall::Propose { connection, number, arrived_ns, .. } = call else { return true };
             let is_awaited = self.connected.get(connection).is_none_or(|client| client.floor <= *number);
             if !is_awaited {
-                context.counts.unknown += u64::from(begun_ns.is_some());
+                context.counts.unknown += u64::from(arrived_ns.is_some());
                 ended.insert(*token, (*connection, *number));
             }
             is_awaited
@@ -396,13 +411,14 @@ impl HostedClients {
         context.replica.engine.handle_abandoned(|token| ended.contains_key(&token));
         for (connection, number) in ended.into_values() {
             // The connection counts unanswered commands, so each one needs an answer.
-            context.send(connection, ToClient::Refused { number, is_unsent: false, reason: INCOMPLETE.to_owned() });
+            context
+                .send(connection, ToClient::Refused { number, is_unsent: false, reason: INCOMPLETE_REASON.to_owned() });
         }
     }
 
     // Calls
 
-    fn propose_for(
+    fn handle_propose(
         &mut self,
         context: &mut ClientContext<'_>,
         connection: u64,
@@ -411,9 +427,9 @@ impl HostedClients {
         payload: &[u8],
     ) {
         let Some(client) = self.session_of(connection) else { return };
-        let most = context.settings.tuning.max_entry_bytes;
+        let bytes_max = context.settings.tuning.max_entry_bytes;
         let bytes = payload.len() - if kind == CommandKind::Keyed { KEY_LEN } else { 0 };
-        let mut filled = Vec::new();
+        let mut completed_action = Vec::new();
         let refusal = if !context.routes.client_may_write(connection) {
             Some(
                 "the client's certificate is limited to reading: writing takes one that names aioraft:role:client"
@@ -428,17 +444,17 @@ impl HostedClients {
                 | CommandKind::Group
         ) {
             Some("clients cannot propose commands of this kind".to_owned())
-        } else if bytes as u64 > most {
+        } else if bytes as u64 > bytes_max {
             context.put(Output::LimitReached(Limit::MaxEntryBytes));
-            Some(format!("the command has {bytes} bytes, more than the node's Config.max_entry_bytes, {most}"))
+            Some(format!("the command has {bytes} bytes, more than the node's Config.max_entry_bytes, {bytes_max}"))
         } else if kind == CommandKind::Group && context.replica.group != FIRST_GROUP {
             Some("only the first group knows which groups there are".to_owned())
         } else if kind == CommandKind::Coordination {
             self.why_lock_refused(context, client, payload)
         } else if kind == CommandKind::Group {
-            match change_of_groups(context.kinds, context.host, payload) {
+            match check_group_action(context.kinds, context.host, payload) {
                 Ok(action) => {
-                    filled = action.encode();
+                    completed_action = action.encode();
                     None
                 }
                 Err(reason) => Some(reason),
@@ -451,10 +467,10 @@ impl HostedClients {
         }
         let floor = self.connected.get(&connection).map_or(0, |client| client.floor).min(number);
         let is_measured = !matches!(kind, CommandKind::Coordination | CommandKind::Group);
-        let begun_ns = is_measured.then_some(context.now.clock.boottime_ns);
-        let token = self.begin(ClientCall::Propose { connection, client, number, begun_ns });
-        let payload = if filled.is_empty() { payload } else { &filled };
-        let command = Command::of_client(ClientHeader { client, number, floor }, kind, payload);
+        let arrived_ns = is_measured.then_some(context.now.clock.boottime_ns);
+        let token = self.register_call(ClientCall::Propose { connection, client, number, arrived_ns });
+        let payload = if completed_action.is_empty() { payload } else { &completed_action };
+        let command = Command::for_client(ClientHeader { client, number, floor }, kind, payload);
         context.replica.engine.handle_proposal(token, command, u64::MAX);
     }
 
@@ -469,7 +485,7 @@ impl HostedClients {
                 Some(format!("the name of a lock and its note have {CLAIM_TEXT_BYTES_MAX} bytes at most, each"))
             }
             Some(coordination::CoordinationAction::Acquire { .. })
-                if context.replica.engine.coordination().claims_of(client) >= LOCKS_MAX =>
+                if context.replica.engine.coordination().claim_count(client) >= LOCKS_MAX =>
             {
                 context.put(Output::LimitReached(Limit::ClientLocks));
                 let reason = "the client holds and waits for";
@@ -479,73 +495,78 @@ impl HostedClients {
         }
     }
 
-    fn ask_for(
+    fn handle_ask(
         &mut self,
         context: &mut ClientContext<'_>,
         connection: u64,
         call: u64,
         timeout_ms: u64,
-        ask: ClientAsk<'_>,
+        ask: ClientRead<'_>,
     ) {
         let deadline_ns = context.now.clock.boottime_ns.saturating_add(timeout_ms.saturating_mul(1_000_000));
         match ask {
-            ClientAsk::Barrier => {
-                let token = self.begin(ClientCall::Ask { connection, call });
+            ClientRead::Barrier => {
+                let token = self.register_call(ClientCall::Ask { connection, call });
                 context.replica.engine.handle_read(Reader { token, deadline_ns });
             }
-            ClientAsk::Range { after, max_bytes } => {
-                match context.replica.engine.read_applied(after, max_bytes.min(APPLY_BYTES as u64)) {
+            ClientRead::Range { after, max_bytes } => {
+                match context.replica.engine.read_applied(after, max_bytes.min(APPLY_BATCH_BYTES as u64)) {
                     Ok(range) => context.answer_call(connection, call, encode_range(&range)),
-                    Err(fault) => context.fail_call(connection, call, Problem::Elsewhere, fault.to_string()),
+                    Err(fault) => context.fail_call(connection, call, ReadFailure::Elsewhere, fault.to_string()),
                 }
             }
-            ClientAsk::WatchClaim { claim, until } => {
+            ClientRead::WatchClaim { claim, until } => {
                 let client = self.session_of(connection).unwrap_or(0);
-                let token = self.begin(ClientCall::Ask { connection, call });
-                context.replica.engine.handle_clients_claim_watch(token, client, claim, until);
+                let token = self.register_call(ClientCall::Ask { connection, call });
+                context.replica.engine.handle_client_claim_watch(token, client, claim, until);
             }
-            ClientAsk::WatchHolders { name, seen } => {
-                let token = self.begin(ClientCall::Ask { connection, call });
+            ClientRead::WatchHolders { name, seen } => {
+                let token = self.register_call(ClientCall::Ask { connection, call });
                 context.replica.engine.handle_holders_watch(token, name.to_owned(), seen);
             }
-            ClientAsk::Query { kind, is_stale, payload } => {
+            ClientRead::Query { kind, is_stale, payload } => {
                 let payload = payload.to_vec();
                 if is_stale {
-                    let token = self.begin(ClientCall::Ask { connection, call });
+                    let token = self.register_call(ClientCall::Ask { connection, call });
                     context.deliver(Completion::Query { token, kind, payload });
                 } else {
-                    let token = self.begin(ClientCall::Query { connection, call, kind, payload });
+                    let token = self.register_call(ClientCall::Query { connection, call, kind, payload });
                     context.replica.engine.handle_read(Reader { token, deadline_ns });
                 }
             }
-            ClientAsk::Locks { most, name } => {
-                let locks = context.replica.locks_for_people(most, name);
+            ClientRead::Locks { most, name } => {
+                let locks = context.replica.list_locks(most, name);
                 context.answer_call(connection, call, locks.encode_to_vec());
             }
-            ClientAsk::Status => context.put(Output::AnswerStatus { group: context.replica.group, connection, call }),
+            ClientRead::Status => context.put(Output::AnswerStatus { group: context.replica.group, connection, call }),
         }
     }
 
     // Answers
 
     /// Handles the end of a client's call. If the call is not a client's, returns `end` unchanged.
-    pub(super) fn answer(&mut self, context: &mut ClientContext<'_>, token: Token, end: CallEnd) -> Option<CallEnd> {
-        if !is_clients(token) {
+    pub(super) fn handle_call_end(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        token: Token,
+        end: CallEnd,
+    ) -> Option<CallEnd> {
+        if !is_client_token(token) {
             return Some(end);
         }
         let call = self.calls.remove(&token);
         match (end, call) {
             (CallEnd::Answered { answer, .. }, Some(ClientCall::Open { connection })) => match answer {
                 coordination::ClaimAnswer::Session(0) => self.refuse_session(context, connection),
-                coordination::ClaimAnswer::Session(session) => self.opened(context, connection, session),
+                coordination::ClaimAnswer::Session(session) => self.on_session_opened(context, connection, session),
                 _ => self.reopen_later(connection),
             },
             (CallEnd::Answered { index, answer }, Some(call)) => {
                 self.waiting.push((index, WaitingCall { call, answer: Some(answer) }));
             }
-            (CallEnd::Answered { answer, .. }, None) => self.close_unused(context, &answer),
+            (CallEnd::Answered { answer, .. }, None) => self.close_unused_session(context, &answer),
             (CallEnd::Barrier(index), Some(call)) => self.waiting.push((index, WaitingCall { call, answer: None })),
-            (CallEnd::Failed(failure), Some(call)) => self.fail_client(context, call, failure),
+            (CallEnd::Failed(failure), Some(call)) => self.fail_client_call(context, call, failure),
             // Clients make no other calls.
             _ => {}
         }
@@ -553,10 +574,10 @@ impl HostedClients {
     }
 
     /// Closes a session that was opened after its client had disconnected.
-    fn close_unused(&mut self, context: &mut ClientContext<'_>, answer: &coordination::ClaimAnswer) {
+    fn close_unused_session(&mut self, context: &mut ClientContext<'_>, answer: &coordination::ClaimAnswer) {
         let coordination::ClaimAnswer::Session(session @ 1..) = *answer else { return };
         if !self.connected.values().any(|client| client.session == session) {
-            self.close(context, session);
+            self.close_session(context, session);
         }
     }
 
@@ -575,7 +596,7 @@ impl HostedClients {
         }
     }
 
-    fn fail_client(&mut self, context: &mut ClientContext<'_>, call: ClientCall, failure: Failure) {
+    fn fail_client_call(&mut self, context: &mut ClientContext<'_>, call: ClientCall, failure: Failure) {
         match (call, failure) {
             // The node closes. The client sends the call to another node.
             (_, Failure::Closed | Failure::ClosedUnsent) => {}
@@ -588,24 +609,24 @@ impl HostedClients {
             (ClientCall::Propose { connection, client, .. }, _)
                 if context.replica.engine.clients().floor(client).is_none() =>
             {
-                self.expired(context, connection);
+                self.on_session_expired(context, connection);
             }
-            (ClientCall::Propose { connection, number, begun_ns, .. }, failure) => {
+            (ClientCall::Propose { connection, number, arrived_ns, .. }, failure) => {
                 let counts = &mut *context.counts;
                 match failure {
-                    _ if begun_ns.is_none() => {}
+                    _ if arrived_ns.is_none() => {}
                     Failure::Refused { .. } | Failure::TooLong { .. } => counts.refused += 1,
                     _ => counts.unknown += 1,
                 }
-                let (is_unsent, reason) = refusal(failure);
+                let (is_unsent, reason) = refusal_of(failure);
                 context.send(connection, ToClient::Refused { number, is_unsent, reason });
             }
             (ClientCall::Ask { connection, call } | ClientCall::Query { connection, call, .. }, failure) => {
                 let (problem, reason) = match failure {
-                    Failure::TimedOutUnsent { reason } => (Problem::TimedOut, reason),
-                    Failure::TimedOut => (Problem::TimedOut, "there was no answer in time".to_owned()),
-                    Failure::Refused { reason } => (Problem::Refused, reason),
-                    _ => (Problem::Elsewhere, INCOMPLETE.to_owned()),
+                    Failure::TimedOutUnsent { reason } => (ReadFailure::TimedOut, reason),
+                    Failure::TimedOut => (ReadFailure::TimedOut, "there was no answer in time".to_owned()),
+                    Failure::Refused { reason } => (ReadFailure::Refused, reason),
+                    _ => (ReadFailure::Elsewhere, INCOMPLETE_REASON.to_owned()),
                 };
                 context.fail_call(connection, call, problem, reason);
             }
@@ -613,14 +634,18 @@ impl HostedClients {
     }
 
     /// Takes the application's answers to commands and queries of clients.
-    pub(super) fn take_answers(&mut self, context: &mut ClientContext<'_>, answers: Vec<ApplicationAnswer>) {
+    pub(super) fn handle_application_answers(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        answers: Vec<ApplicationAnswer>,
+    ) {
         for ApplicationAnswer { token, index, answer } in answers {
             match (self.calls.remove(&token), answer) {
                 (Some(ClientCall::Ask { connection, call }), Some(answer)) => {
                     context.send(connection, ToClient::Answered { call, index, answer });
                 }
-                (Some(ClientCall::Propose { connection, client, number, begun_ns }), None) => {
-                    context.count_applied(begun_ns);
+                (Some(ClientCall::Propose { connection, client, number, arrived_ns }), None) => {
+                    context.count_applied(arrived_ns);
                     context.send_result(connection, client, number, index);
                 }
                 // The client no longer waits for this call.
@@ -629,49 +654,55 @@ impl HostedClients {
         }
     }
 
-    /// Answers the calls whose index the application has reached, and sends the applied index to the clients that
-    /// follow it.
-    pub(super) fn notify(&mut self, context: &mut ClientContext<'_>) {
+    /// Answers the calls whose index the application has reached, and sends the applied index to the clients that have
+    /// requested updates.
+    pub(super) fn send_due_answers(&mut self, context: &mut ClientContext<'_>) {
         let applied = context.replica.application_applied;
-        let reached = if mutants::on(Mutant::AnswerClientsEarly) { u64::MAX } else { applied };
-        if self.waiting.iter().any(|(index, _)| *index <= reached) {
+        let answer_through = if mutants::on(Mutant::AnswerClientsEarly) { u64::MAX } else { applied };
+        if self.waiting.iter().any(|(index, _)| *index <= answer_through) {
             let waiting = std::mem::take(&mut self.waiting).into_iter();
-            let (due, later) = waiting.partition::<Vec<_>, _>(|(index, _)| *index <= reached);
+            let (due, later) = waiting.partition::<Vec<_>, _>(|(index, _)| *index <= answer_through);
             self.waiting = later;
-            due.into_iter().for_each(|(index, waiting)| self.reached(context, index, waiting));
+            due.into_iter().for_each(|(index, waiting)| self.answer_waiting_call(context, index, waiting));
         }
         for (connection, client) in &mut self.connected {
-            if client.follows.as_mut().is_some_and(|known| std::mem::replace(known, applied) < applied) {
+            if client.reported_applied.as_mut().is_some_and(|known| std::mem::replace(known, applied) < applied) {
                 let answer = ToClient::Applied(applied);
                 context.put(Output::SendToClient { connection: *connection, answer });
             }
         }
     }
 
-    /// Returns the next applied index of the application at which a client must be sent something; `u64::MAX` for none.
-    pub fn awaited_of_application(&self) -> u64 {
+    /// Returns the next applied index of the application at which an answer or update for a client is due; `u64::MAX`
+    /// for none.
+    pub fn next_awaited_index(&self) -> u64 {
         let waiting = self.waiting.iter().map(|(index, _)| *index);
-        let followed = self.connected.values().filter_map(|client| client.follows).map(|known| known + 1);
+        let followed = self.connected.values().filter_map(|client| client.reported_applied).map(|known| known + 1);
         waiting.chain(followed).min().unwrap_or(u64::MAX)
     }
 
-    fn reached(&mut self, context: &mut ClientContext<'_>, index: u64, WaitingCall { call, answer }: WaitingCall) {
+    fn answer_waiting_call(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        index: u64,
+        WaitingCall { call, answer }: WaitingCall,
+    ) {
         let claims = answer.as_ref().map(encode_claims);
         match call {
-            ClientCall::Propose { connection, client, number, begun_ns } => match claims {
+            ClientCall::Propose { connection, client, number, arrived_ns } => match claims {
                 Some(outcome) => context.send(connection, ToClient::Outcome { number, index, outcome }),
                 None => {
-                    context.count_applied(begun_ns);
+                    context.count_applied(arrived_ns);
                     context.send_result(connection, client, number, index);
                 }
             },
             ClientCall::Ask { connection, call } => context.answer_call(connection, call, claims.unwrap_or_default()),
             ClientCall::Query { connection, call, kind, payload } => {
-                let token = self.begin(ClientCall::Ask { connection, call });
+                let token = self.register_call(ClientCall::Ask { connection, call });
                 context.deliver(Completion::Query { token, kind, payload });
             }
             ClientCall::Resume { connection, session } if context.replica.engine.clients().floor(session).is_some() => {
-                self.opened(context, connection, session);
+                self.on_session_opened(context, connection, session);
             }
             ClientCall::Resume { connection, .. } => context.send(connection, ToClient::Expired),
             ClientCall::Open { .. } => {}
@@ -692,14 +723,14 @@ impl HostedClients {
 
 /// Checks a client's request to create or remove a group. This node's application, not the client, decides how many
 /// replicas a new group has.
-fn change_of_groups(
+fn check_group_action(
     kinds: &BTreeMap<String, u64>,
     host: NodeId,
     payload: &[u8],
 ) -> Result<group_table::TableAction, String> {
     match group_table::TableAction::decode(payload) {
         Some(group_table::TableAction::Create { kind, name, .. }) => {
-            group_table::check_texts(&kind, &name)?;
+            group_table::check_kind_and_name(&kind, &name)?;
             let unknown = || format!("the program of node {host} has not called groups({kind:?}, ...)");
             let replicas = *kinds.get(&kind).ok_or_else(unknown)?;
             Ok(group_table::TableAction::Create { kind, name, replicas })
@@ -710,11 +741,11 @@ fn change_of_groups(
 }
 
 /// Whether a command with this failure certainly takes no effect, and the reason for the client.
-fn refusal(failure: Failure) -> (bool, String) {
+fn refusal_of(failure: Failure) -> (bool, String) {
     match failure {
         Failure::Refused { reason } | Failure::TooLong { reason } => (true, reason),
         Failure::Unknown { reason } => (false, reason),
-        _ => (false, INCOMPLETE.to_owned()),
+        _ => (false, INCOMPLETE_REASON.to_owned()),
     }
 }
 
@@ -725,10 +756,10 @@ mod tests {
     #[test]
     fn a_client_gets_the_reason_of_a_failure_and_whether_its_command_may_take_effect() {
         let reason = || "the reason".to_owned();
-        assert_eq!(refusal(Failure::Refused { reason: reason() }), (true, reason()));
-        assert_eq!(refusal(Failure::TooLong { reason: reason() }), (true, reason()));
-        assert_eq!(refusal(Failure::Unknown { reason: reason() }), (false, reason()));
-        assert_eq!(refusal(Failure::TimedOut), (false, INCOMPLETE.to_owned()));
+        assert_eq!(refusal_of(Failure::Refused { reason: reason() }), (true, reason()));
+        assert_eq!(refusal_of(Failure::TooLong { reason: reason() }), (true, reason()));
+        assert_eq!(refusal_of(Failure::Unknown { reason: reason() }), (false, reason()));
+        assert_eq!(refusal_of(Failure::TimedOut), (false, INCOMPLETE_REASON.to_owned()));
     }
 
     #[test]
@@ -736,7 +767,7 @@ mod tests {
         let kinds = BTreeMap::from([("rooms".to_owned(), 3)]);
         let create =
             |kind: &str, name: String, replicas| group_table::TableAction::Create { kind: kind.into(), name, replicas };
-        let check = |action: group_table::TableAction| change_of_groups(&kinds, 1, &action.encode());
+        let check = |action: group_table::TableAction| check_group_action(&kinds, 1, &action.encode());
         assert_eq!(check(create("rooms", "x".repeat(255), 9)), Ok(create("rooms", "x".repeat(255), 3)));
         for wrong in
             [create("rooms", "x".repeat(256), 3), create("rooms", String::new(), 3), create("carts", "a".into(), 3)]

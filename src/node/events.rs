@@ -4,66 +4,66 @@ use raft::eraftpb::Message;
 
 use super::{Node, Output, Packet, Routes};
 use crate::engine::command::Command;
-use crate::engine::formation::{FormationStage, Report};
+use crate::engine::formation::{FormationReport, FormationStage};
 use crate::engine::snapshot::Meta;
-use crate::engine::{lets_rest, GroupId, NodeId, Refused, Rejection, FIRST_GROUP};
+use crate::engine::{lets_leader_rest, DropReason, GroupId, NodeId, Rejection, FIRST_GROUP};
 use crate::ids::{LED_GROUPS, WHOLE_LOG};
 use crate::node::peer_record::DiskClaim;
-use crate::port::Ended;
+use crate::port::Exclusion;
 use crate::storage::snapshot::{SnapshotFile, SnapshotName};
 use crate::transport::{NetworkEvent, RefusalCode, Rejected, Source};
 
 impl Node {
-    /// Handles an event of the network. Requests of operators' tools are the driver's task, because they need the
+    /// Handles an event of the network. The driver handles requests of operators' tools, because they need the node's
     /// status.
     pub fn handle(&mut self, event: NetworkEvent, routes: &dyn Routes) {
-        self.reporting.has_news |= !event.is_routine();
+        self.reporting.is_status_changed |= !event.is_routine();
         let formed = self.members.borrow().formation.is_formed();
         match event {
             NetworkEvent::Up { peer, hello, .. } => {
-                self.closing.gone.remove(&peer);
+                self.closing.closed_peers.remove(&peer);
                 tracing::info!(node = self.id, peer, "connected to node {peer}");
                 self.replica.engine.handle_entry_limit(peer, hello.max_entry_bytes);
-                self.replica.engine.handle_route(peer);
-                self.groups.for_each(|replica| {
+                self.replica.engine.handle_connected(peer);
+                self.groups.wake_each(|replica| {
                     replica.engine.handle_entry_limit(peer, hello.max_entry_bytes);
-                    replica.engine.handle_route(peer);
+                    replica.engine.handle_connected(peer);
                 });
-                self.follow_address(peer, &hello.advertise, routes);
-                self.note_reached(peer, routes);
+                self.learn_advertised_address(peer, &hello.advertise, routes);
+                self.remember_dialled_address(peer, routes);
                 self.handle_report(peer, &hello.formation);
                 // This node's stage of forming the cluster may have advanced since it sent its handshake.
                 self.send_reports(peer);
             }
-            NetworkEvent::Routed { peer, lost, .. } => {
-                self.note_reached(peer, routes);
+            NetworkEvent::Rerouted { peer, lost, .. } => {
+                self.remember_dialled_address(peer, routes);
                 if lost {
-                    self.replica.engine.handle_route(peer);
-                    self.groups.for_each(|replica| replica.engine.handle_route(peer));
+                    self.replica.engine.handle_connected(peer);
+                    self.groups.wake_each(|replica| replica.engine.handle_connected(peer));
                     self.send_reports(peer);
                 }
             }
             NetworkEvent::Down { peer, reason, clean } => {
                 if clean {
-                    self.closing.gone.insert(peer);
+                    self.closing.closed_peers.insert(peer);
                     tracing::info!(node = self.id, peer, "node {peer} left: {reason}");
                 } else {
                     tracing::warn!(node = self.id, peer, "connection to node {peer} lost: {reason}");
                 }
-                self.groups.balance.forget(peer);
-                self.replica.engine.handle_route_lost(peer);
-                self.groups.for_each(|replica| replica.engine.handle_route_lost(peer));
-                self.members.borrow_mut().formation.forget(peer);
+                self.groups.balance.forget_peer(peer);
+                self.replica.engine.handle_disconnected(peer);
+                self.groups.wake_each(|replica| replica.engine.handle_disconnected(peer));
+                self.members.borrow_mut().formation.handle_disconnected(peer);
             }
-            NetworkEvent::Ended { peer } => {
-                if self.replica.engine.handle_ended(peer) {
+            NetworkEvent::ProcessEnded { peer } => {
+                if self.replica.engine.handle_peer_process_ended(peer) {
                     tracing::info!(node = self.id, peer, "the process of node {peer}, which led, has ended");
                 }
-                self.groups.for_each(|replica| {
-                    replica.engine.handle_ended(peer);
+                self.groups.wake_each(|replica| {
+                    replica.engine.handle_peer_process_ended(peer);
                 });
             }
-            NetworkEvent::Exited { start } => {
+            NetworkEvent::ProcessExited { start } => {
                 let peer = start.id;
                 tracing::debug!(
                     node = self.id,
@@ -71,32 +71,34 @@ impl Node {
                     "the process of node {peer} has exited, so its locks are released"
                 );
                 self.replica.engine.handle_exited(start);
-                self.groups.for_each(|replica| replica.engine.handle_exited(start));
+                self.groups.wake_each(|replica| replica.engine.handle_exited(start));
             }
             NetworkEvent::Formation { from, body } => {
                 self.handle_report(from, &body);
                 // A peer whose cluster is not formed yet needs this node's report to continue.
-                let is_formed =
-                    Report::decode(&body).is_some_and(|report| matches!(report.stage, FormationStage::Formed(_)));
+                let is_formed = FormationReport::decode(&body)
+                    .is_some_and(|report| matches!(report.stage, FormationStage::Formed(_)));
                 if formed && !is_formed {
                     self.send_reports(from);
                 }
             }
             NetworkEvent::Durable { from, group: WHOLE_LOG, index } if formed => {
-                self.members.borrow_mut().note_peer(from, |peer| peer.holds_batch(index));
+                self.members.borrow_mut().update_peer_record(from, |peer| peer.note_durable_batch(index));
             }
-            NetworkEvent::Durable { from, group: LED_GROUPS, index: load } => self.groups.balance.learn(from, load),
+            NetworkEvent::Durable { from, group: LED_GROUPS, index: load } => {
+                self.groups.balance.set_peer_load(from, load)
+            }
             NetworkEvent::Durable { group, .. } if group != self.replica.group => {}
             // Before its cluster is formed, a node neither votes nor acknowledges entries (rule M1). A Raft message
             // that arrives earlier is not a fault of its sender, so it is ignored without a warning.
             NetworkEvent::Raft { from, group, messages } if formed => {
                 for message in messages {
-                    self.take_message(from, group, message);
+                    self.handle_raft_message(from, group, message);
                 }
             }
             NetworkEvent::Propose { from, group, commands } => {
                 for command in commands {
-                    self.take_forwarded(from, group, command);
+                    self.handle_forwarded_command(from, group, command);
                 }
             }
             NetworkEvent::Rejected { from, group, rejected } => {
@@ -125,10 +127,10 @@ impl Node {
                 }
             }
             NetworkEvent::Durable { from, index, .. } => {
-                self.members.borrow_mut().note_peer(from, |peer| peer.acknowledged(index));
+                self.members.borrow_mut().update_peer_record(from, |peer| peer.note_acknowledged(index));
             }
             NetworkEvent::SnapshotReceived { from, group, message, file } if formed => {
-                self.take_snapshot(from, group, *message, file.as_ref());
+                self.handle_received_snapshot(from, group, *message, file.as_ref());
             }
             NetworkEvent::SnapshotSent { to, group, index, outcome } => {
                 match &outcome {
@@ -152,42 +154,44 @@ impl Node {
             // A report that this node was removed is trusted only if this node has dialled the peer. A node that dials
             // in could claim anything.
             NetworkEvent::Refused { by_us: false, dialled: true, code: RefusalCode::Removed, .. } => {
-                self.members.borrow_mut().end(Ended::Removed);
+                self.members.borrow_mut().set_excluded(Exclusion::Removed);
             }
             NetworkEvent::Refused { by_us: false, dialled: true, code: RefusalCode::Incarnation, .. } => {
-                self.members.borrow_mut().end(Ended::Superseded);
+                self.members.borrow_mut().set_excluded(Exclusion::Superseded);
             }
             // The network has logged refusals.
             NetworkEvent::Refused { .. } | NetworkEvent::Raft { .. } => {}
             // `Gate` refuses all snapshots before the cluster is formed.
             NetworkEvent::SnapshotReceived { .. } => {}
-            NetworkEvent::Client { connection, requests } => self.take_client(connection, &requests, routes),
-            NetworkEvent::ClientLeft { connection } => self.client_left(connection, routes),
-            NetworkEvent::ClientExited { connection } => self.client_exited(connection, routes),
-            NetworkEvent::Asked { .. } | NetworkEvent::ToolLeft { .. } => {}
+            NetworkEvent::ClientRequests { connection, requests } => {
+                self.handle_client_requests(connection, &requests, routes)
+            }
+            NetworkEvent::ClientDisconnected { connection } => self.handle_client_disconnect(connection, routes),
+            NetworkEvent::ClientExited { connection } => self.handle_client_exit(connection, routes),
+            NetworkEvent::ToolRequest { .. } | NetworkEvent::ToolDisconnected { .. } => {}
         }
     }
 
-    fn take_message(&mut self, from: NodeId, group: GroupId, message: Message) {
+    fn handle_raft_message(&mut self, from: NodeId, group: GroupId, message: Message) {
         let (kind, claim) = (message.msg_type, DiskClaim::of(&message));
-        if group != FIRST_GROUP && lets_rest(&message, !self.groups.is_awake(group)) {
+        if group != FIRST_GROUP && lets_leader_rest(&message, !self.groups.is_awake(group)) {
             return;
         }
-        let Some(replica) = self.replica_of(group) else { return self.log_stray(from, group) };
+        let Some(replica) = self.replica_of(group) else { return self.log_unknown_group(from, group) };
         match replica.engine.handle_message(from, message) {
             Ok(()) if group == FIRST_GROUP => {
-                self.members.borrow_mut().note_peer(from, |peer| peer.note_claim(claim));
+                self.members.borrow_mut().update_peer_record(from, |peer| peer.note_claim(claim));
             }
             Ok(()) => {}
             Err(refused) => self.log_refused(from, group, kind, refused),
         }
     }
 
-    /// Takes a command that a peer has forwarded to this node as the leader.
-    fn take_forwarded(&mut self, from: NodeId, group: GroupId, command: Command) {
+    /// Handles a command that a peer has forwarded to this node as the leader.
+    fn handle_forwarded_command(&mut self, from: NodeId, group: GroupId, command: Command) {
         let header = command.header();
         let Some(replica) = self.replica_of(group) else {
-            self.log_stray(from, group);
+            self.log_unknown_group(from, group);
             // Otherwise the peer would wait for this command until it knows another leader.
             let (numbers, reason) = (vec![header.number], "this node does not have the group".to_owned());
             let rejected = Rejected { boot: header.boot, numbers, reason, ..Rejected::default() };
@@ -207,18 +211,18 @@ impl Node {
 
     /// Logs a message of a group that this node does not have: it has not applied the group's creation yet, or has
     /// applied its removal.
-    fn log_stray(&self, peer: NodeId, group: GroupId) {
+    fn log_unknown_group(&self, peer: NodeId, group: GroupId) {
         tracing::debug!(node = self.id, peer, group, "node {peer} sent a message for group {group}, which is not here");
     }
 
     /// A peer's snapshot has arrived. raft-rs decides whether it is installed.
-    fn take_snapshot(&mut self, from: NodeId, group: GroupId, message: Message, file: &dyn SnapshotFile) {
+    fn handle_received_snapshot(&mut self, from: NodeId, group: GroupId, message: Message, file: &dyn SnapshotFile) {
         let (name, kind, claim) = (*file.name(), message.msg_type, DiskClaim::of(&message));
         let meta = match Meta::decode(&file.head().meta) {
             Ok(meta) => meta,
             Err(error) => return self.report_dropped(from, group, &error.to_string()),
         };
-        let Some(replica) = self.replica_of(group) else { return self.log_stray(from, group) };
+        let Some(replica) = self.replica_of(group) else { return self.log_unknown_group(from, group) };
         match replica.engine.handle_snapshot(from, message, name, meta) {
             Ok(()) => {
                 self.replica.snapshots.installed += 1;
@@ -231,7 +235,7 @@ impl Node {
                     "a snapshot of entry {index} came from node {from}"
                 );
                 if group == FIRST_GROUP {
-                    self.members.borrow_mut().note_peer(from, |peer| peer.note_claim(claim));
+                    self.members.borrow_mut().update_peer_record(from, |peer| peer.note_claim(claim));
                 }
             }
             Err(refused) => self.log_refused(from, group, kind, refused),
@@ -246,7 +250,8 @@ impl Node {
                 let node = self.id;
                 tracing::info!(node, group, index, bytes, "a snapshot of entry {index} is taken");
             }
-            // The reason is known: it was logged, or the application itself has failed the snapshot.
+            // The reason needs no log line here: it was logged already, or the application itself has failed the
+            // snapshot.
             Err(_) => self.replica.snapshots.failed += 1,
         }
         if let Some(replica) = self.replica_of(group) {
@@ -256,11 +261,11 @@ impl Node {
 
     /// Logs a message that the engine refuses. A correct peer's message can be outdated when it arrives, which is no
     /// reason for a warning.
-    fn log_refused(&mut self, peer: NodeId, group: GroupId, kind: i32, refused: Refused) {
+    fn log_refused(&mut self, peer: NodeId, group: GroupId, kind: i32, refused: DropReason) {
         // A member that is removed from the cluster is first removed from the other groups (rule G2). It keeps sending
         // their messages until it learns of that.
-        let leaves = group != FIRST_GROUP && refused == Refused::NotAMember;
-        if refused.is_honest() || leaves {
+        let is_leaving = group != FIRST_GROUP && refused == DropReason::NotAMember;
+        if refused.is_benign() || is_leaving {
             tracing::debug!(node = self.id, peer, group, kind, "a message came late: {refused}");
         } else {
             self.report_dropped(peer, group, &refused.to_string());
@@ -277,20 +282,20 @@ impl Node {
 
     /// Dials a peer at the address that it advertises itself. The address in `members=` only serves for the first
     /// contact.
-    fn follow_address(&mut self, peer: NodeId, advertised: &str, routes: &dyn Routes) {
+    fn learn_advertised_address(&mut self, peer: NodeId, advertised: &str, routes: &dyn Routes) {
         if advertised.is_empty() {
             return;
         }
         if routes.address_of(peer).as_deref() != Some(advertised) {
             tracing::info!(node = self.id, peer, "node {peer} is reached at {advertised} from now on");
         }
-        self.put(Output::LearnAddress { peer, source: Source::Itself, address: advertised.to_owned() });
+        self.push_output(Output::LearnAddress { peer, source: Source::Advertised, address: advertised.to_owned() });
     }
 
     /// Stores the address at which this node has reached the peer, so that the next start tries it too.
-    fn note_reached(&self, peer: NodeId, routes: &dyn Routes) {
-        if let Some(address) = routes.dialled_at(peer) {
-            self.members.borrow_mut().reached(peer, &address);
+    fn remember_dialled_address(&self, peer: NodeId, routes: &dyn Routes) {
+        if let Some(address) = routes.last_dialled_address(peer) {
+            self.members.borrow_mut().record_reached_address(peer, &address);
         }
     }
 }

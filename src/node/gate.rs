@@ -11,12 +11,12 @@ use tokio::sync::Notify;
 
 use super::identity::NodeRecord;
 use super::peer_record::PeerRecord;
-use crate::engine::formation::{Formation, Identities, Mismatch, Report};
+use crate::engine::formation::{ClusterMismatch, Formation, FormationReport, Identities};
 use crate::engine::membership::Membership;
 use crate::engine::{GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 use crate::node::AdminFrom;
-use crate::port::Ended;
+use crate::port::Exclusion;
 use crate::storage::snapshot::SnapshotName;
 use crate::transport::{self, Addresses, DurableState, Hello, Refusal, RefusalCode, Role, Source};
 
@@ -34,36 +34,41 @@ pub struct Members {
     /// The stage of forming the cluster, and the members.
     pub formation: Formation,
     /// What this node's disk held when it started.
-    held: DurableState,
-    /// Each write of the node record has a number. `handed` is the last write passed to the log, and `durable` the last
-    /// durable one.
-    handed: u64,
-    durable: u64,
+    durable_state: DurableState,
+    /// Each write of the node record has a number. `last_submitted_write` is the last write passed to the log, and
+    /// `last_durable_write` the last durable one.
+    last_submitted_write: u64,
+    last_durable_write: u64,
     /// For each peer, the number of the first write that contains the peer's latest start. If a peer has no entry, its
     /// start was durable before this node started.
     admitted_at: BTreeMap<NodeId, u64>,
     /// Addresses of members that this node knows only from peers, because its own log lags behind.
     reported_addresses: BTreeMap<NodeId, String>,
     /// Why this node no longer belongs to the cluster; `None` if it does.
-    ended: Option<Ended>,
+    ended: Option<Exclusion>,
     /// Whether a peer's handshake waits until the changed record is durable.
     is_due: bool,
-    /// Whether the record has other changes, whose write can wait.
+    /// Whether the record has changes that no handshake waits for, so that their write can be delayed.
     is_changed: bool,
 }
 
 impl Members {
     /// Continues from a stored record.
-    pub fn new(record: NodeRecord, held: DurableState, advertise: String, members: BTreeMap<NodeId, String>) -> Self {
+    pub fn new(
+        record: NodeRecord,
+        durable_state: DurableState,
+        advertise: String,
+        members: BTreeMap<NodeId, String>,
+    ) -> Self {
         Self {
             formation: Formation::new(record.id, record.identity, members, record.stage.clone()),
             record,
             advertise,
             max_entry_bytes: 0,
             groups: BTreeSet::new(),
-            held,
-            handed: 0,
-            durable: 0,
+            durable_state,
+            last_submitted_write: 0,
+            last_durable_write: 0,
             admitted_at: BTreeMap::new(),
             reported_addresses: BTreeMap::new(),
             ended: None,
@@ -76,32 +81,32 @@ impl Members {
     /// `members=`), the log and the last connections. Each source may be outdated, so all are tried. Nodes that are
     /// only in `listed` are dialled too, until this node [has a leader](Self::extra_peers): all members in its log may
     /// have been replaced.
-    pub fn dialled(&self, listed: &BTreeMap<NodeId, String>) -> BTreeMap<NodeId, Addresses> {
+    pub fn peers_to_dial(&self, listed: &BTreeMap<NodeId, String>) -> BTreeMap<NodeId, Addresses> {
         let membership = self.formation.membership();
         let non_members = self.listed_non_members(listed);
         // An address that is now this node's own is not dialled.
-        let is_there = |address: &&String| !address.is_empty() && **address != self.advertise;
+        let is_dialable = |address: &&String| !address.is_empty() && **address != self.advertise;
         // The node at a listed address may be a member under another id than the listed one. So the addresses of listed
         // non-members are tried for every peer.
         let guesses =
-            non_members.iter().filter_map(|peer| listed.get(peer)).filter(is_there).cloned().collect::<Vec<_>>();
-        let all = self.formation.others().into_iter().chain(non_members);
+            non_members.iter().filter_map(|peer| listed.get(peer)).filter(is_dialable).cloned().collect::<Vec<_>>();
+        let all = self.formation.peer_ids().into_iter().chain(non_members);
         let addresses = all.filter_map(|peer| {
             let mut addresses = Addresses::default();
             let logged = membership.members.get(&peer).map(|member| &member.address);
             let known = [
-                (Source::Remembered, self.record.reached.get(&peer)),
-                (Source::Logged, logged),
-                (Source::Listed, listed.get(&peer)),
+                (Source::Persisted, self.record.reached_addresses.get(&peer)),
+                (Source::RaftLog, logged),
+                (Source::Configured, listed.get(&peer)),
             ];
-            let only_logged = mutants::on(Mutant::DialLoggedOnly) && logged.filter(is_there).is_some();
+            let only_logged = mutants::on(Mutant::DialLoggedOnly) && logged.filter(is_dialable).is_some();
             for (source, address) in known {
-                let is_tried = source == Source::Logged || !only_logged;
-                if let Some(address) = address.filter(is_there).filter(|_| is_tried) {
+                let is_tried = source == Source::RaftLog || !only_logged;
+                if let Some(address) = address.filter(is_dialable).filter(|_| is_tried) {
                     addresses.learn(source, address);
                 }
             }
-            addresses.guess(guesses.clone());
+            addresses.set_guesses(guesses.clone());
             addresses.first().is_some().then_some((peer, addresses))
         });
         addresses.collect()
@@ -119,15 +124,15 @@ impl Members {
         unknown.filter(|id| !self.reported_addresses.contains_key(id)).collect()
     }
 
-    /// Returns the nodes that are only in the list, and need not be dialled any more now that this node has a leader.
-    /// `None` if this node is not a member yet: it dials them until it is.
+    /// Returns the nodes that are only in `listed` (the configured `members=`), and need not be dialled any more now
+    /// that this node has a leader. `None` if this node is not a member yet: it dials them until it is.
     pub fn extra_peers(&self, listed: &BTreeMap<NodeId, String>) -> Option<Vec<NodeId>> {
         let is_member = self.formation.membership().members.contains_key(&self.record.id);
         is_member.then(|| self.listed_non_members(listed))
     }
 
     /// Describes how the configured list differs from the cluster's log about `peer`; `None` if they agree.
-    pub fn difference(&self, peer: NodeId, listed: &BTreeMap<NodeId, String>) -> Option<String> {
+    pub fn describe_address_mismatch(&self, peer: NodeId, listed: &BTreeMap<NodeId, String>) -> Option<String> {
         let member = self.formation.membership().members.get(&peer).filter(|_| self.formation.is_formed())?;
         match listed.get(&peer) {
             None => Some(format!("members= does not list node {peer}, which the cluster knows as a member")),
@@ -137,9 +142,9 @@ impl Members {
     }
 
     /// Remembers that this node has reached `peer` at this address.
-    pub fn reached(&mut self, peer: NodeId, address: &str) {
-        if self.record.reached.get(&peer).is_none_or(|known| known != address) {
-            self.record.reached.insert(peer, address.to_owned());
+    pub fn record_reached_address(&mut self, peer: NodeId, address: &str) {
+        if self.record.reached_addresses.get(&peer).is_none_or(|known| known != address) {
+            self.record.reached_addresses.insert(peer, address.to_owned());
             self.is_changed = true;
         }
     }
@@ -147,97 +152,98 @@ impl Members {
     /// Returns the addresses of members in a peer's report that this node does not know, because its log lags behind.
     /// This node must dial them: one of them may be the leader, and lack this node's address. Each address is returned
     /// once.
-    pub fn learn_addresses(&mut self, report: &Report) -> Vec<(NodeId, String)> {
+    pub fn learn_addresses(&mut self, report: &FormationReport) -> Vec<(NodeId, String)> {
         let ours = self.formation.membership();
-        let knows_more = |theirs: &&Membership| self.formation.is_formed() && theirs.version > ours.version;
-        let theirs = report.membership.as_ref().filter(knows_more);
-        let news = theirs.into_iter().flat_map(|theirs| &theirs.members).filter(|(id, member)| {
-            let is_somewhere = !member.address.is_empty() && member.address != self.advertise;
-            let is_another = !ours.retired.contains(**id) && **id != self.record.id;
+        let is_newer = |theirs: &&Membership| self.formation.is_formed() && theirs.version > ours.version;
+        let theirs = report.membership.as_ref().filter(is_newer);
+        let new_addresses = theirs.into_iter().flat_map(|theirs| &theirs.members).filter(|(id, member)| {
+            let is_dialable = !member.address.is_empty() && member.address != self.advertise;
+            let is_other_member = !ours.retired.contains(**id) && **id != self.record.id;
             let known = [ours.members.get(id).map(|member| &member.address), self.reported_addresses.get(id)];
-            is_somewhere && is_another && !known.contains(&Some(&member.address))
+            is_dialable && is_other_member && !known.contains(&Some(&member.address))
         });
-        let news = news.map(|(id, member)| (*id, member.address.clone())).collect::<Vec<_>>();
-        self.reported_addresses.extend(news.iter().cloned());
-        news
+        let new_addresses = new_addresses.map(|(id, member)| (*id, member.address.clone())).collect::<Vec<_>>();
+        self.reported_addresses.extend(new_addresses.iter().cloned());
+        new_addresses
     }
 
     /// Returns the nodes that have left the cluster since the membership `before`. If this node has just become a
     /// member, the result includes `listed` nodes that are not members. It also includes removed nodes that are
     /// `connected`, or whose address a peer has reported: they may have been added and removed since `before`.
-    pub fn gone(
+    pub fn take_departed_peers(
         &mut self,
         before: &Membership,
         listed: &BTreeMap<NodeId, String>,
         connected: &[NodeId],
     ) -> BTreeSet<NodeId> {
         let (me, after) = (self.record.id, self.formation.membership());
-        let has_come = after.members.contains_key(&me) && !before.members.contains_key(&me);
-        let known = before.members.keys().chain(listed.keys().filter(|_| has_come));
+        let has_joined = after.members.contains_key(&me) && !before.members.contains_key(&me);
+        let known = before.members.keys().chain(listed.keys().filter(|_| has_joined));
         let known = known
             .chain(connected.iter().chain(self.reported_addresses.keys()).filter(|id| after.retired.contains(**id)));
         let gone = known.copied().filter(|id| *id != me && !after.members.contains_key(id)).collect();
         self.reported_addresses.retain(|id, _| !after.retired.contains(*id));
-        self.record.reached.retain(|id, _| !after.retired.contains(*id));
+        self.record.reached_addresses.retain(|id, _| !after.retired.contains(*id));
         gone
     }
 
     /// Why this node no longer belongs to the cluster; `None` if it does.
-    pub fn ended(&self) -> Option<Ended> {
+    pub fn exclusion(&self) -> Option<Exclusion> {
         self.ended
     }
 
     /// Records that this node no longer belongs to the cluster. Call it only on information from a trusted source.
-    pub fn end(&mut self, why: Ended) {
+    pub fn set_excluded(&mut self, why: Exclusion) {
         self.ended.get_or_insert(why);
     }
 
-    /// Calls [`Self::end`] if `mismatch` shows that this node was removed, or that the cluster was recovered without it
-    /// (superseded).
-    pub fn note(&mut self, mismatch: &Mismatch) {
+    /// Calls [`Self::set_excluded`] if `mismatch` shows that this node was removed, or that the cluster was recovered
+    /// without it (superseded).
+    pub fn note_mismatch(&mut self, mismatch: &ClusterMismatch) {
         match mismatch {
-            Mismatch::Removed(id) if *id == self.record.id => self.end(Ended::Removed),
-            Mismatch::Superseded(id) if *id == self.record.id => self.end(Ended::Superseded),
+            ClusterMismatch::Removed(id) if *id == self.record.id => self.set_excluded(Exclusion::Removed),
+            ClusterMismatch::Superseded(id) if *id == self.record.id => self.set_excluded(Exclusion::Superseded),
             _ => {}
         }
     }
 
     /// The highest boot number of `peer` that was admitted.
     #[cfg(feature = "sim")]
-    pub fn boot_seen(&self, peer: NodeId) -> Option<u64> {
+    pub fn admitted_boot(&self, peer: NodeId) -> Option<u64> {
         self.record.peers.get(&peer).map(|peer_record| peer_record.boot)
     }
 
     /// Whether the record must be written now.
-    pub fn is_due(&self) -> bool {
+    pub fn is_write_due(&self) -> bool {
         self.is_due
     }
 
-    /// Whether the record differs from the one that was last handed to the log.
+    /// Whether the record differs from the one that was last passed to the log.
     pub fn is_changed(&self) -> bool {
         self.is_due || self.is_changed
     }
 
-    /// Returns a number and the record to write. Pass the number to [`Self::stored`] once the record is durable.
+    /// Returns a number and the record to write. Pass the number to [`Self::set_record_durable`] once the record is
+    /// durable.
     pub fn next_record(&mut self) -> (u64, (Vec<u8>, Vec<u8>)) {
-        self.handed += 1;
+        self.last_submitted_write += 1;
         (self.is_due, self.is_changed) = (false, false);
-        (self.handed, self.record.as_stored())
+        (self.last_submitted_write, self.record.as_stored())
     }
 
     /// All records up to this number are durable.
-    pub fn stored(&mut self, number: u64) {
-        self.durable = number;
+    pub fn set_record_durable(&mut self, number: u64) {
+        self.last_durable_write = number;
     }
 
-    /// Whether the latest start of `peer` that was admitted is durable.
-    pub fn remembers(&self, peer: NodeId) -> bool {
-        self.admitted_at.get(&peer).is_none_or(|number| *number <= self.durable)
+    /// Whether the durable record contains the latest admitted start of `peer`.
+    pub fn is_start_durable(&self, peer: NodeId) -> bool {
+        self.admitted_at.get(&peer).is_none_or(|number| *number <= self.last_durable_write)
     }
 
     /// Updates the record of what `peer` has on its disk. `note` makes the update, and returns whether it changed the
     /// record.
-    pub fn note_peer(&mut self, peer: NodeId, note: impl FnOnce(&mut PeerRecord) -> bool) {
+    pub fn update_peer_record(&mut self, peer: NodeId, note: impl FnOnce(&mut PeerRecord) -> bool) {
         if let Some(peer_record) = self.record.peers.get_mut(&peer) {
             self.is_changed |= note(peer_record);
         }
@@ -248,7 +254,7 @@ impl Members {
         peer_record.check(self.record.id, hello)?;
         if peer_record.admit(hello) {
             // The next record is the first that contains this start.
-            self.admitted_at.insert(hello.from, self.handed + 1);
+            self.admitted_at.insert(hello.from, self.last_submitted_write + 1);
             self.is_due = true;
         }
         Ok(())
@@ -267,7 +273,7 @@ pub struct Gate {
     /// Wakes the driver when there is a record to write.
     driver: Arc<Notify>,
     /// Notified when another record is durable.
-    stored: Notify,
+    record_durable: Notify,
     /// From where operators' tools may connect.
     admin_from: AdminFrom,
 }
@@ -275,12 +281,12 @@ pub struct Gate {
 impl Gate {
     /// `driver` is notified when there is a record to write.
     pub fn new(members: Rc<RefCell<Members>>, driver: Arc<Notify>, admin_from: AdminFrom) -> Self {
-        Self { members, driver, stored: Notify::new(), admin_from }
+        Self { members, driver, record_durable: Notify::new(), admin_from }
     }
 
     /// Wakes the handshakes that wait for a durable record. Called after each write of the record is durable.
-    pub fn stored(&self) {
-        self.stored.notify_waiters();
+    pub fn notify_record_durable(&self) {
+        self.record_durable.notify_waiters();
     }
 }
 
@@ -297,13 +303,13 @@ impl transport::Gate for Gate {
             identity: record.identity,
             boot: record.boot,
             nonce: record.nonce,
-            earlier: record.earlier.clone(),
+            earlier_nonces: record.earlier_nonces.clone(),
             role: Role::Peer,
             advertise: members.advertise.clone(),
             formation: members.formation.report().encode(),
-            held: members.held,
+            durable_state: members.durable_state,
             // The network sets this.
-            speaks_every_ms: 0,
+            keepalive_interval_ms: 0,
             max_entry_bytes: members.max_entry_bytes,
             serves_groups: true,
             process: None,
@@ -320,7 +326,7 @@ impl transport::Gate for Gate {
             );
             return Err(Refusal::new(RefusalCode::Cluster, reason));
         }
-        let Some(report) = Report::decode(&hello.formation) else {
+        let Some(report) = FormationReport::decode(&hello.formation) else {
             let reason =
                 "the handshake's report on forming the cluster is damaged or of a later version: upgrade this node";
             return Err(Refusal::new(RefusalCode::Malformed, reason));
@@ -330,31 +336,33 @@ impl transport::Gate for Gate {
         }
         let ours = lineage(members.formation.stage().identities());
         if members.formation.is_formed() && hello.lineage != 0 && hello.lineage != ours {
-            return Err(Refusal::new(RefusalCode::Lineage, Mismatch::Apart.to_string()));
+            return Err(Refusal::new(RefusalCode::Lineage, ClusterMismatch::DifferentCluster.to_string()));
         }
         members.formation.check(hello.from, &report).map_err(|mismatch| {
-            members.note(&mismatch);
+            members.note_mismatch(&mismatch);
             if members.ended.is_some() {
                 self.driver.notify_one();
             }
             let code = match mismatch {
-                Mismatch::Removed(id) if id == hello.from => RefusalCode::Removed,
-                Mismatch::Superseded(id) if id == hello.from => RefusalCode::Incarnation,
-                Mismatch::NotAMember(_) | Mismatch::Removed(_) | Mismatch::Superseded(_) => RefusalCode::NotAMember,
-                Mismatch::Members { .. } => RefusalCode::Formation,
-                Mismatch::Identity(_) => RefusalCode::Identity,
-                Mismatch::Apart => RefusalCode::Lineage,
+                ClusterMismatch::Removed(id) if id == hello.from => RefusalCode::Removed,
+                ClusterMismatch::Superseded(id) if id == hello.from => RefusalCode::Incarnation,
+                ClusterMismatch::NotAMember(_) | ClusterMismatch::Removed(_) | ClusterMismatch::Superseded(_) => {
+                    RefusalCode::NotAMember
+                }
+                ClusterMismatch::Members { .. } => RefusalCode::Formation,
+                ClusterMismatch::Identity(_) => RefusalCode::Identity,
+                ClusterMismatch::DifferentCluster => RefusalCode::Lineage,
             };
             Refusal::new(code, mismatch.to_string())
         })?;
         members.admit(hello)?;
-        if members.is_due() {
+        if members.is_write_due() {
             self.driver.notify_one();
         }
         Ok(())
     }
 
-    fn admit_admin(&self, hello: &Hello, is_local: bool) -> Result<(), Refusal> {
+    fn admit_non_node(&self, hello: &Hello, is_local: bool) -> Result<(), Refusal> {
         let members = self.members.borrow();
         let (me, cluster) = (members.record.id, &members.record.cluster);
         // `admin_from` restricts only operators' tools. A node that requests to join comes from another machine, and
@@ -399,11 +407,11 @@ impl transport::Gate for Gate {
         Ok(())
     }
 
-    fn remembered<'a>(&'a self, hello: &'a Hello) -> Pin<Box<dyn Future<Output = ()> + 'a>> {
+    fn wait_until_recorded<'a>(&'a self, hello: &'a Hello) -> Pin<Box<dyn Future<Output = ()> + 'a>> {
         Box::pin(async move {
             // No record can become durable between the check and the wait, because both run on this thread.
-            while !self.members.borrow().remembers(hello.from) {
-                self.stored.notified().await;
+            while !self.members.borrow().is_start_durable(hello.from) {
+                self.record_durable.notified().await;
             }
         })
     }
@@ -428,10 +436,11 @@ mod tests {
     /// Returns the gate of a node whose identity is its id times 10.
     fn gate(id: NodeId, boot: u64, nonce: u64, stage: FormationStage) -> Gate {
         let (cluster, identity) = ("shop".to_string(), Identity::from(id) * 10);
-        let drawn = StartNonces { identity, nonce, seed: 0 };
-        let record = NodeRecord { stage, boot, identity, ..NodeRecord::boot(None, id, &cluster, &drawn, 0).unwrap() };
-        let held = DurableState { term: 1, vote: 0, last_index: 1 };
-        let mut members = Members::new(record, held, format!("host:{id}"), members());
+        let nonces = StartNonces { identity, nonce, seed: 0 };
+        let record =
+            NodeRecord { stage, boot, identity, ..NodeRecord::for_this_start(None, id, &cluster, &nonces, 0).unwrap() };
+        let durable_state = DurableState { term: 1, vote: 0, last_index: 1 };
+        let mut members = Members::new(record, durable_state, format!("host:{id}"), members());
         members.groups.insert(FIRST_GROUP);
         Gate::new(Rc::new(RefCell::new(members)), Arc::default(), AdminFrom::Localhost)
     }
@@ -455,12 +464,12 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_dials_its_whole_list_until_it_knows_the_members() {
-        let newcomer = gate(9, 2, 1, FormationStage::Formed(all()));
+    fn a_new_node_dials_all_listed_nodes_until_it_knows_the_members() {
+        let new_node = gate(9, 2, 1, FormationStage::Formed(all()));
         let listed =
             BTreeMap::from([(1, "host:1".into()), (7, "host:7".into()), (8, "host:8".into()), (9, "x".into())]);
-        let mut members = newcomer.members.borrow_mut();
-        assert_eq!(members.dialled(&listed).into_keys().collect::<Vec<_>>(), [1, 7, 8]);
+        let mut members = new_node.members.borrow_mut();
+        assert_eq!(members.peers_to_dial(&listed).into_keys().collect::<Vec<_>>(), [1, 7, 8]);
         let before = members.formation.membership().clone();
         let mut after = before.clone();
         for (id, address) in [(7, "there:7"), (9, "host:9")] {
@@ -468,16 +477,20 @@ mod tests {
         }
         after.members.remove(&1);
         members.formation.set_membership(after.clone(), true);
-        assert_eq!(members.gone(&before, &listed, &[]), [1, 8].into());
-        assert_eq!(members.gone(&after, &listed, &[4, 7]), [].into(), "it has found itself before");
-        after.settle(&ConfState { voters: vec![2, 3, 7, 9], ..Default::default() }, 8);
+        assert_eq!(members.take_departed_peers(&before, &listed, &[]), [1, 8].into());
+        assert_eq!(members.take_departed_peers(&after, &listed, &[4, 7]), [].into(), "node 9 was a member already");
+        after.apply_conf_state(&ConfState { voters: vec![2, 3, 7, 9], ..Default::default() }, 8);
         after.members.insert(5, Member::default());
-        after.settle(&ConfState { voters: vec![2, 3, 7, 9], ..Default::default() }, 9);
+        after.apply_conf_state(&ConfState { voters: vec![2, 3, 7, 9], ..Default::default() }, 9);
         members.formation.set_membership(after.clone(), true);
-        assert_eq!(members.gone(&before, &BTreeMap::new(), &[4, 5]), [1, 5].into(), "5 has come and gone meanwhile");
-        let dialled = members.dialled(&listed);
-        let whom = dialled.keys().copied().collect::<Vec<_>>();
-        assert_eq!(whom, [1, 7, 8], "the founders 2 and 3 have no known address");
+        assert_eq!(
+            members.take_departed_peers(&before, &BTreeMap::new(), &[4, 5]),
+            [1, 5].into(),
+            "5 has come and gone meanwhile"
+        );
+        let dialled = members.peers_to_dial(&listed);
+        let peers = dialled.keys().copied().collect::<Vec<_>>();
+        assert_eq!(peers, [1, 7, 8], "the founders 2 and 3 have no known address");
         assert_eq!(dialled[&7].known().collect::<Vec<_>>(), ["host:7", "there:7"]);
     }
 
@@ -490,17 +503,20 @@ mod tests {
             known.members.insert(id, Member { address: address.into(), ..Default::default() });
         }
         members.formation.set_membership(known, true);
-        members.reached(2, "reached:2");
+        members.record_reached_address(2, "reached:2");
         let listed = [(1, "host:1"), (2, "listed:2"), (3, "listed:3"), (7, "listed:7")];
         let listed = listed.map(|(id, address)| (id, address.to_string())).into();
-        let dialled = members.dialled(&listed);
+        let dialled = members.peers_to_dial(&listed);
         assert_eq!(dialled[&2].all(), ["listed:2", "logged:2", "reached:2", "listed:7"], "7 may be 2 under a later id");
         assert_eq!(dialled[&3].known().collect::<Vec<_>>(), ["listed:3"], "where node 3 was, node 1 is now");
         assert_eq!(dialled[&7].all(), ["listed:7"], "the members that the log knows may all be gone");
         assert_eq!(members.extra_peers(&listed), Some(vec![7]));
-        assert!(members.difference(2, &listed).unwrap().contains("listed:2, and the cluster knows logged:2"));
-        assert!(members.difference(2, &BTreeMap::new()).unwrap().contains("does not list node 2"));
-        assert_eq!(members.difference(7, &listed), None);
+        assert!(members
+            .describe_address_mismatch(2, &listed)
+            .unwrap()
+            .contains("listed:2, and the cluster knows logged:2"));
+        assert!(members.describe_address_mismatch(2, &BTreeMap::new()).unwrap().contains("does not list node 2"));
+        assert_eq!(members.describe_address_mismatch(7, &listed), None);
     }
 
     #[test]
@@ -517,7 +533,7 @@ mod tests {
         assert_eq!(members.learn_addresses(&report), [], "in a version that it knows itself");
         theirs.version = 9;
         report.membership = Some(theirs.clone());
-        assert_eq!(members.learn_addresses(&report), [(4, "host:4".into())], "neither nowhere nor where it is itself");
+        assert_eq!(members.learn_addresses(&report), [(4, "host:4".into())], "not an empty address, nor its own");
         assert_eq!(members.learn_addresses(&report), [], "once");
         let listed = BTreeMap::from([(4, "host:4".to_string()), (7, "host:7".to_string())]);
         assert_eq!(members.extra_peers(&listed), Some(vec![7]), "4 is a member, as others know");
@@ -525,11 +541,15 @@ mod tests {
         report.membership = Some(theirs.clone());
         assert_eq!(members.learn_addresses(&report), [(4, "there:4".into())], "it has moved");
         let mut after = theirs.clone();
-        after.settle(&ConfState { voters: vec![1, 2, 3], ..Default::default() }, 12);
+        after.apply_conf_state(&ConfState { voters: vec![1, 2, 3], ..Default::default() }, 12);
         members.formation.set_membership(after, true);
-        assert_eq!(members.gone(&before, &BTreeMap::new(), &[]), [4].into(), "it has come and gone, and is dialled");
-        assert_eq!(members.gone(&before, &BTreeMap::new(), &[]), [].into(), "once");
-        assert_eq!(members.learn_addresses(&report), [], "old news");
+        assert_eq!(
+            members.take_departed_peers(&before, &BTreeMap::new(), &[]),
+            [4].into(),
+            "it has come and gone, and is dialled"
+        );
+        assert_eq!(members.take_departed_peers(&before, &BTreeMap::new(), &[]), [].into(), "once");
+        assert_eq!(members.learn_addresses(&report), [], "the report is outdated");
     }
 
     #[test]
@@ -555,11 +575,11 @@ mod tests {
     }
 
     #[test]
-    fn s2_a_refused_node_leaves_no_boot_behind() {
+    fn s2_the_boot_number_of_a_refused_node_is_not_recorded() {
         let gate = formed();
         let foreign = Hello { cluster: "other".into(), ..hello(9, 9) };
         assert_eq!(refused(&gate, &foreign).0, RefusalCode::Cluster);
-        let wiped = Report { identity: 21, ..Report::decode(&hello(9, 9).formation).unwrap() };
+        let wiped = FormationReport { identity: 21, ..FormationReport::decode(&hello(9, 9).formation).unwrap() };
         let wiped = Hello { identity: 21, formation: wiped.encode(), ..hello(9, 9) };
         assert_eq!(refused(&gate, &wiped).0, RefusalCode::Identity);
         assert_eq!(gate.admit(&hello(1, 1)), Ok(()));
@@ -567,46 +587,46 @@ mod tests {
 
     /// The same node, restarted from its disk.
     fn restarted(gate: &Gate) -> Gate {
-        let Members { record, held, advertise, .. } = &*gate.members.borrow();
-        let members = Members::new(record.clone(), *held, advertise.clone(), members());
+        let Members { record, durable_state, advertise, .. } = &*gate.members.borrow();
+        let members = Members::new(record.clone(), *durable_state, advertise.clone(), members());
         Gate::new(Rc::new(RefCell::new(members)), Arc::default(), AdminFrom::Localhost)
     }
 
     #[test]
-    fn s2_what_was_seen_of_a_peer_outlives_a_restart() {
+    fn s2_a_peer_record_survives_a_restart() {
         let gate = formed();
         assert_eq!(gate.admit(&hello(5, 1)), Ok(()));
-        gate.members.borrow_mut().note_peer(2, |peer| peer.note_claim(DiskClaim { term: 9, is_vote: false }));
+        gate.members.borrow_mut().update_peer_record(2, |peer| peer.note_claim(DiskClaim { term: 9, is_vote: false }));
         let gate = restarted(&gate);
         assert_eq!(refused(&gate, &hello(4, 1)).0, RefusalCode::Boot);
         assert_eq!(refused(&gate, &hello(5, 2)).0, RefusalCode::Boot);
         assert_eq!(refused(&gate, &hello(6, 6)).0, RefusalCode::Forgotten);
         assert_eq!(gate.admit(&hello(5, 1)), Ok(()));
-        assert!(gate.members.borrow().remembers(2), "it was durable before");
-        let held = DurableState { term: 9, vote: 3, last_index: 1 };
-        assert_eq!(gate.admit(&Hello { held, ..hello(6, 6) }), Ok(()));
-        assert!(!gate.members.borrow().remembers(2), "this start was not");
+        assert!(gate.members.borrow().is_start_durable(2), "it was durable before");
+        let durable_state = DurableState { term: 9, vote: 3, last_index: 1 };
+        assert_eq!(gate.admit(&Hello { durable_state, ..hello(6, 6) }), Ok(()));
+        assert!(!gate.members.borrow().is_start_durable(2), "this start was not");
     }
 
     #[test]
     fn s2_a_start_is_remembered_only_when_the_record_that_names_it_is_durable() {
         let gate = formed();
         let theirs = hello(5, 1);
-        assert!(!gate.members.borrow().is_due());
+        assert!(!gate.members.borrow().is_write_due());
         gate.admit(&theirs).unwrap();
-        assert!(gate.members.borrow().is_due());
-        let mut remembered = gate.remembered(&theirs);
+        assert!(gate.members.borrow().is_write_due());
+        let mut remembered = gate.wait_until_recorded(&theirs);
         let mut is_ready = || is_ready_now(&mut remembered);
         assert!(!is_ready());
         let (number, (_, bytes)) = gate.members.borrow_mut().next_record();
-        assert!(!gate.members.borrow().is_due() && !is_ready(), "handed over, and not durable yet");
-        let stored = NodeRecord::boot(Some(&bytes), 1, "shop", &StartNonces::new().unwrap(), 0).unwrap();
+        assert!(!gate.members.borrow().is_write_due() && !is_ready(), "handed over, and not durable yet");
+        let stored = NodeRecord::for_this_start(Some(&bytes), 1, "shop", &StartNonces::new().unwrap(), 0).unwrap();
         assert_eq!((stored.peers[&2].boot, stored.peers[&2].nonce), (5, 1));
-        gate.members.borrow_mut().stored(number);
-        gate.stored();
+        gate.members.borrow_mut().set_record_durable(number);
+        gate.notify_record_durable();
         assert!(is_ready());
         gate.admit(&theirs).unwrap();
-        assert!(!gate.members.borrow().is_due(), "nothing new");
+        assert!(!gate.members.borrow().is_write_due(), "nothing new");
     }
 
     fn is_ready_now(future: &mut Pin<Box<dyn Future<Output = ()> + '_>>) -> bool {
@@ -618,7 +638,7 @@ mod tests {
     fn m1_a_peer_whose_directory_was_replaced_before_the_formation_is_admitted() {
         let list = Formation::members_text(&members());
         let theirs = |identity, nonce| {
-            let formation = Report::new(identity, list.clone(), FormationStage::Unformed).encode();
+            let formation = FormationReport::new(identity, list.clone(), FormationStage::Unformed).encode();
             Hello { from: 2, identity, formation, lineage: 0, ..hello(1, nonce) }
         };
         let gate = gate(1, 1, 1, FormationStage::Unformed);
@@ -638,14 +658,14 @@ mod tests {
     }
 
     #[test]
-    fn operators_command_from_this_machine_by_default() {
+    fn operators_tools_may_connect_only_from_this_machine_by_default() {
         let tool = Hello { role: Role::Admin, from: 0, to: 0, ..hello(1, 1) };
         let code =
-            |gate: &Gate, tool: &Hello, is_local| gate.admit_admin(tool, is_local).map_err(|refusal| refusal.code);
+            |gate: &Gate, tool: &Hello, is_local| gate.admit_non_node(tool, is_local).map_err(|refusal| refusal.code);
         let mut gate = formed();
         assert_eq!(code(&gate, &tool, true), Ok(()));
         assert_eq!(code(&gate, &tool, false), Err(RefusalCode::Role));
-        let refusal = gate.admit_admin(&tool, false).err().unwrap();
+        let refusal = gate.admit_non_node(&tool, false).err().unwrap();
         assert!(refusal.reason.contains("SSH tunnel") && refusal.reason.contains("admin_from"), "{refusal}");
         // The refusal must not reveal the cluster's name to another machine.
         let other = Hello { cluster: "other".into(), ..tool.clone() };
@@ -665,7 +685,7 @@ mod tests {
         }
         gate.members.borrow_mut().formation.set_membership(membership, true);
         let replaced = (1..=6).filter(|id| transport::Gate::is_replaced(&gate, *id)).collect::<Vec<_>>();
-        assert_eq!(replaced, [2, 4], "the log need not say where a member is, and then it says nothing of others");
+        assert_eq!(replaced, [2, 4], "empty addresses do not count as equal");
     }
 
     #[test]
@@ -704,8 +724,8 @@ mod tests {
     }
 
     #[test]
-    fn m1_a_peer_that_does_not_fit_the_formation_is_refused_by_cause() {
-        let report = |identity, members: &str, stage| Report::new(identity, members.into(), stage).encode();
+    fn m1_each_mismatch_with_the_formation_has_its_own_refusal_code() {
+        let report = |identity, members: &str, stage| FormationReport::new(identity, members.into(), stage).encode();
         let from = |from, identity, formation| Hello { from, identity, formation, lineage: 0, ..hello(1, 1) };
         let unformed = gate(1, 1, 1, FormationStage::Unformed);
         let list = Formation::members_text(&members());

@@ -10,14 +10,14 @@ use super::output::ToClient;
 use super::{Node, Output, Routes};
 use crate::engine::group_table::Group;
 use crate::engine::{GroupId, NodeId};
-use crate::transport::client::messages::{ClientRequest, Problem, Requests};
+use crate::transport::client::messages::{ClientRequest, ReadFailure, Requests};
 use crate::transport::common::process::EXIT_WAIT;
 
 /// The reason why the calls of a removed group end.
-pub(super) const REMOVED: &str = "the group was removed, with its state";
+pub(super) const GROUP_REMOVED_REASON: &str = "the group was removed, with its state";
 
 /// The reason why clients leave a node whose application has failed in a group.
-pub(super) const STOPPED: &str = "the node's copy of the group has stopped";
+pub(super) const GROUP_STOPPED_REASON: &str = "the node's copy of the group has stopped";
 
 /// Which group each client uses.
 #[derive(Default)]
@@ -25,9 +25,9 @@ pub(super) struct GroupClients {
     /// The group of each connection, unless that is the first group.
     groups: BTreeMap<u64, GroupId>,
     /// The connections that wait for their group.
-    entering: BTreeMap<u64, Entering>,
+    pending_opens: BTreeMap<u64, PendingOpen>,
     /// Clients that have disconnected recently, oldest first.
-    departed: VecDeque<Departed>,
+    disconnected: VecDeque<DisconnectedClient>,
     /// The kinds of groups that this node's application uses, and how many members are to have a replica of each; 0 for
     /// all.
     kinds: BTreeMap<String, u64>,
@@ -35,14 +35,14 @@ pub(super) struct GroupClients {
 
 /// The `OpenGroup` request of a client that waits for its group.
 #[derive(Clone, Copy)]
-struct Entering {
+struct PendingOpen {
     session: NodeId,
     ttl_ns: u64,
     group: GroupId,
 }
 
 /// A client that has disconnected without closing its session. Its process may be exiting.
-struct Departed {
+struct DisconnectedClient {
     connection: u64,
     group: GroupId,
     session: NodeId,
@@ -56,7 +56,7 @@ enum GroupAccess {
     /// The client waits.
     Pending,
     /// The client is refused for this reason, and redirected to these members.
-    Refused(Problem, String, Vec<NodeId>),
+    Refused(ReadFailure, String, Vec<NodeId>),
 }
 
 impl Node {
@@ -66,64 +66,66 @@ impl Node {
     }
 
     /// Handles the requests of a client.
-    pub(super) fn take_client(&mut self, connection: u64, requests: &Requests, routes: &dyn Routes) {
+    pub(super) fn handle_client_requests(&mut self, connection: u64, requests: &Requests, routes: &dyn Routes) {
         for request in requests.iter() {
             if let ClientRequest::OpenGroup { session, ttl_ns, group } = request {
-                self.hosting.group_clients.entering.insert(connection, Entering { session, ttl_ns, group });
+                self.hosting.group_clients.pending_opens.insert(connection, PendingOpen { session, ttl_ns, group });
             }
         }
         // A client sends nothing else before its session is open.
-        if self.hosting.group_clients.entering.contains_key(&connection) {
+        if self.hosting.group_clients.pending_opens.contains_key(&connection) {
             return;
         }
         let group = self.hosting.group_clients.groups.get(&connection).copied().unwrap_or(self.replica.group);
-        self.with_clients(group, routes, |clients, context| clients.take(context, connection, requests));
+        self.with_clients(group, routes, |clients, context| clients.handle_requests(context, connection, requests));
     }
 
     /// A client has disconnected.
-    pub(super) fn client_left(&mut self, connection: u64, routes: &dyn Routes) {
-        self.hosting.group_clients.entering.remove(&connection);
+    pub(super) fn handle_client_disconnect(&mut self, connection: u64, routes: &dyn Routes) {
+        self.hosting.group_clients.pending_opens.remove(&connection);
         let group = self.hosting.group_clients.groups.remove(&connection).unwrap_or(self.replica.group);
-        let session = self.with_clients(group, routes, |clients, context| clients.left(context, connection)).flatten();
-        let (departed, at) = (&mut self.hosting.group_clients.departed, self.now.up);
+        let session = self
+            .with_clients(group, routes, |clients, context| clients.handle_disconnect(context, connection))
+            .flatten();
+        let (disconnected, at) = (&mut self.hosting.group_clients.disconnected, self.now.uptime);
         // The transport reports an exit within `EXIT_WAIT`. Its timers can be late, so clients are kept twice as long.
-        departed.drain(..departed.partition_point(|it| it.at + 2 * EXIT_WAIT < at));
-        departed.extend(session.map(|session| Departed { connection, group, session, at }));
+        disconnected.drain(..disconnected.partition_point(|it| it.at + 2 * EXIT_WAIT < at));
+        disconnected.extend(session.map(|session| DisconnectedClient { connection, group, session, at }));
     }
 
     /// The process of a disconnected client has exited: closes its session (rule L3).
-    pub(super) fn client_exited(&mut self, connection: u64, routes: &dyn Routes) {
-        let departed = self.hosting.group_clients.departed.iter().rfind(|it| it.connection == connection);
-        if let Some(&Departed { group, session, .. }) = departed {
-            self.with_clients(group, routes, |clients, context| clients.close(context, session));
+    pub(super) fn handle_client_exit(&mut self, connection: u64, routes: &dyn Routes) {
+        let disconnected = self.hosting.group_clients.disconnected.iter().rfind(|it| it.connection == connection);
+        if let Some(&DisconnectedClient { group, session, .. }) = disconnected {
+            self.with_clients(group, routes, |clients, context| clients.close_session(context, session));
         }
     }
 
     /// Opens the sessions of waiting clients whose groups are ready, and redirects those that this node cannot serve.
-    pub(super) fn admit_to_groups(&mut self, routes: &dyn Routes) {
-        let entering =
-            self.hosting.group_clients.entering.iter().map(|(connection, entering)| (*connection, *entering));
-        for (connection, Entering { session, ttl_ns, group }) in entering.collect::<Vec<_>>() {
+    pub(super) fn open_pending_sessions(&mut self, routes: &dyn Routes) {
+        let pending_opens =
+            self.hosting.group_clients.pending_opens.iter().map(|(connection, open)| (*connection, *open));
+        for (connection, PendingOpen { session, ttl_ns, group }) in pending_opens.collect::<Vec<_>>() {
             match self.access_to(group) {
                 GroupAccess::Pending => continue,
                 GroupAccess::Granted => {
                     self.hosting.group_clients.groups.insert(connection, group);
                     self.with_clients(group, routes, |clients, context| {
-                        clients.open(context, connection, session, ttl_ns)
+                        clients.open_session(context, connection, session, ttl_ns)
                     });
                 }
                 GroupAccess::Refused(problem, reason, hosts) => {
                     let answer = ToClient::NoGroup { problem, reason, hosts };
-                    self.put(Output::SendToClient { connection, answer });
+                    self.push_output(Output::SendToClient { connection, answer });
                 }
             }
-            self.hosting.group_clients.entering.remove(&connection);
+            self.hosting.group_clients.pending_opens.remove(&connection);
         }
     }
 
-    /// Sends the clients of a group away.
-    pub(super) fn dismiss_clients(&mut self, group: GroupId, problem: Problem, reason: &str) {
-        let hosts = self.hosts_of(group);
+    /// Ends the service for the clients of a group, and sends them the other members that have a replica of it.
+    pub(super) fn redirect_group_clients(&mut self, group: GroupId, problem: ReadFailure, reason: &str) {
+        let hosts = self.other_members_of(group);
         let clients =
             self.hosting.group_clients.groups.iter().filter(|(_, of)| **of == group).map(|(connection, _)| *connection);
         for connection in clients.collect::<Vec<_>>() {
@@ -135,7 +137,7 @@ impl Node {
     }
 
     /// The other members that have replicas of a group.
-    fn hosts_of(&self, group: GroupId) -> Vec<NodeId> {
+    fn other_members_of(&self, group: GroupId) -> Vec<NodeId> {
         let engine = &self.replica.engine;
         let mut hosts = match engine.groups().get(group) {
             None => Vec::new(),
@@ -151,14 +153,14 @@ impl Node {
         let Some(Group { kind, .. }) = engine.groups().get(group) else {
             // A group's id is the index of the entry that created it.
             return match group <= engine.applied() {
-                true => GroupAccess::Refused(Problem::Refused, REMOVED.to_owned(), Vec::new()),
+                true => GroupAccess::Refused(ReadFailure::Refused, GROUP_REMOVED_REASON.to_owned(), Vec::new()),
                 false => GroupAccess::Pending,
             };
         };
-        let elsewhere = |reason| GroupAccess::Refused(Problem::Elsewhere, reason, self.hosts_of(group));
+        let elsewhere = |reason| GroupAccess::Refused(ReadFailure::Elsewhere, reason, self.other_members_of(group));
         match self.groups.is_in_use(group) {
             Some(true) => GroupAccess::Granted,
-            Some(false) if self.groups.has_stopped(group) => elsewhere(STOPPED.to_owned()),
+            Some(false) if self.groups.has_stopped(group) => elsewhere(GROUP_STOPPED_REASON.to_owned()),
             Some(false) if self.hosting.group_clients.kinds.contains_key(kind) => GroupAccess::Pending,
             Some(false) => elsewhere(format!("the program of node {} has not called groups({kind:?}, ...)", self.id)),
             None => elsewhere(format!("node {} has no copy of the group", self.id)),
@@ -175,11 +177,11 @@ impl Node {
         if group != self.replica.group {
             self.groups.wake(group);
         }
-        self.watch_clients(group, routes, act)
+        self.with_clients_no_wake(group, routes, act)
     }
 
     /// Like [`Self::with_clients`], but does not wake the group (rule G3). For actions that do not call the engine.
-    pub(super) fn watch_clients<T>(
+    pub(super) fn with_clients_no_wake<T>(
         &mut self,
         group: GroupId,
         routes: &dyn Routes,
@@ -187,7 +189,7 @@ impl Node {
     ) -> Option<T> {
         let (clients, replica) = match group == self.replica.group {
             true => (&mut self.hosting.first, &mut self.replica),
-            false => self.groups.with_clients(group)?,
+            false => self.groups.clients_and_replica(group)?,
         };
         let Self { id, now, settings, outputs, .. } = self;
         let (counts, kinds) = (&mut self.hosting.counts, &self.hosting.group_clients.kinds);

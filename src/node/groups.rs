@@ -26,11 +26,11 @@ mod store;
 mod table;
 mod upkeep;
 
-use self::balance::Balance;
+use self::balance::LeaderBalancer;
 use self::load::Load;
 pub use self::store::{GroupStore, StoredGroup};
-use super::clients::{is_clients, HostedClients};
-use super::group_clients::REMOVED;
+use super::clients::{is_client_token, HostedClients};
+use super::group_clients::GROUP_REMOVED_REASON;
 use super::members::OWN;
 use super::{Node, Output, Replica, Routes};
 use crate::engine::group_table::Presence;
@@ -44,15 +44,15 @@ use crate::transport::admin::groups::GroupCounts;
 /// How long a node leads a group before it transfers leadership to the group's preferred leader, or to a voter with
 /// less load. Also the time between two attempts. These transfers spread the leaders over the voters again after a
 /// voter has returned.
-const SPREAD_EVERY: Duration = Duration::from_secs(10);
+const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The groups besides the first one share as much memory for entries as the first group has. It is divided into at
-/// least this many shares, and each group gets one.
-const SHARES_MIN: usize = 16;
+/// The groups besides the first one share as much memory for entries as the first group has. That memory is divided
+/// into at least this many shares, and each group gets one.
+const MEMORY_SHARES_MIN: usize = 16;
 
 /// When disk space is low, a group's log is compacted if it has this many entries, or if the group has applied
 /// `LONG_LOG_BYTES` of commands since the node's start.
-const LONG_LOG: u64 = 1000;
+const LONG_LOG_ENTRIES: u64 = 1000;
 const LONG_LOG_BYTES: u64 = 4 << 20;
 
 /// A group's replica, with the node's bookkeeping for it.
@@ -60,11 +60,11 @@ struct GroupReplica {
     replica: Replica,
     application: Application,
     /// Its entry in [`GroupReplicas::alarms`].
-    wakes_ns: u64,
-    /// The number of pending calls that this node has made by itself.
-    own: usize,
-    /// The earliest time at which this node transfers leadership on its own initiative.
-    spreads_at: Duration,
+    wake_at_ns: u64,
+    /// The number of pending internal calls, which the node makes without a request of an application, client or tool.
+    internal_calls: usize,
+    /// The earliest time of the next automatic leadership transfer.
+    next_transfer_at: Duration,
     /// Its clients; `None` if there never was one.
     clients: Option<Box<HostedClients>>,
     presence: Presence,
@@ -79,7 +79,7 @@ enum Application {
     Missing,
     /// The application applies entries. The cursor has its applied index.
     Open(Arc<Cursor>),
-    /// The application has ended. The next one is handed the whole state again.
+    /// The application has ended. The next application receives the whole state again.
     Closed,
 }
 
@@ -88,28 +88,28 @@ pub struct GroupReplicas {
     /// Boxed, because a B-tree's nodes can be half empty.
     replicas: BTreeMap<GroupId, Box<GroupReplica>>,
     store: GroupStore,
-    /// The groups that do not rest (rule G3): only they get ticks.
+    /// The groups that do not rest. Only they get ticks: an idle group rests, without ticks or heartbeats (rule G3).
     awake: BTreeSet<GroupId>,
     /// The groups for which something has happened since their last poll.
     due: BTreeSet<GroupId>,
     /// When groups must be polled without an event, in nanoseconds of boottime.
     alarms: BTreeSet<(u64, GroupId)>,
     /// The groups that have had clients since the node's start.
-    served: BTreeSet<GroupId>,
+    groups_with_clients: BTreeSet<GroupId>,
     /// Into how many parts the memory for entries is divided.
     shares: usize,
     /// The groups that were polled in this round.
     polled: Vec<GroupId>,
     /// On the first group's leader: the disconnected voters, and since when they are disconnected.
-    unreached: BTreeMap<NodeId, Duration>,
-    /// Whether this node has proposed a change of the table on its own initiative that has not ended yet.
-    changes_table: bool,
+    disconnected_since: BTreeMap<NodeId, Duration>,
+    /// Whether this node has proposed an automatic change of the table that is still pending.
+    is_table_change_pending: bool,
     /// Removed groups, and the snapshots that their logs name until the removal is durable.
     removing: BTreeMap<GroupId, Vec<SnapshotName>>,
-    /// The sum over all replicas.
+    /// The counts for the status, summed over all replicas.
     counts: GroupCounts,
     /// The load of the groups that each node leads.
-    pub(super) balance: Balance,
+    pub(super) balance: LeaderBalancer,
 }
 
 impl GroupReplicas {
@@ -121,14 +121,14 @@ impl GroupReplicas {
             awake: BTreeSet::new(),
             due: BTreeSet::new(),
             alarms: BTreeSet::new(),
-            served: BTreeSet::new(),
+            groups_with_clients: BTreeSet::new(),
             shares: 1,
             polled: Vec::new(),
-            unreached: BTreeMap::new(),
-            changes_table: false,
+            disconnected_since: BTreeMap::new(),
+            is_table_change_pending: false,
             removing: BTreeMap::new(),
             counts: GroupCounts::default(),
-            balance: Balance::default(),
+            balance: LeaderBalancer::default(),
         }
     }
 
@@ -152,19 +152,19 @@ impl GroupReplicas {
 
     /// Whether this node's application uses the group; `None` if the group has no replica here.
     pub(super) fn is_in_use(&self, group: GroupId) -> Option<bool> {
-        let replica = self.replicas.get(&group).filter(|it| !it.is_former());
-        replica.map(|it| matches!(it.application, Application::Open(_)))
+        let replica = self.replicas.get(&group).filter(|local| !local.has_moved_away());
+        replica.map(|local| matches!(local.application, Application::Open(_)))
     }
 
     /// Whether this node's application has used a group, and has ended or failed there.
     pub(super) fn has_stopped(&self, group: GroupId) -> bool {
-        self.replicas.get(&group).is_some_and(|it| it.has_failed())
+        self.replicas.get(&group).is_some_and(|local| local.has_failed())
     }
 
     /// The clients of a group, with its replica.
-    pub(super) fn with_clients(&mut self, group: GroupId) -> Option<(&mut HostedClients, &mut Replica)> {
+    pub(super) fn clients_and_replica(&mut self, group: GroupId) -> Option<(&mut HostedClients, &mut Replica)> {
         let GroupReplica { clients, replica, .. } = &mut **self.replicas.get_mut(&group)?;
-        self.served.insert(group);
+        self.groups_with_clients.insert(group);
         Some((clients.get_or_insert_default(), replica))
     }
 
@@ -175,13 +175,13 @@ impl GroupReplicas {
 
     /// The clients of all groups.
     pub(super) fn all_clients(&self) -> impl Iterator<Item = &HostedClients> {
-        self.served.iter().filter_map(|group| self.clients(*group))
+        self.groups_with_clients.iter().filter_map(|group| self.clients(*group))
     }
 
     /// The groups in which sessions of clients must be renewed or opened again.
     pub(super) fn with_due_clients(&self, now: Duration) -> Vec<GroupId> {
         let is_due = |group: &&GroupId| self.clients(**group).is_some_and(|clients| clients.is_due(now));
-        self.served.iter().filter(is_due).copied().collect()
+        self.groups_with_clients.iter().filter(is_due).copied().collect()
     }
 
     /// Marks a replica to be polled in the next round, without waking it. Returns the replica.
@@ -193,21 +193,22 @@ impl GroupReplicas {
 
     /// Wakes all replicas: their leaders adapt the members, and their followers notice a lost leader.
     pub(super) fn wake_all(&mut self) {
-        self.for_each(|_| {});
+        self.wake_each(|_| {});
     }
 
     /// Wakes all replicas, and calls `f` for each.
-    pub(super) fn for_each(&mut self, mut f: impl FnMut(&mut Replica)) {
-        for (group, it) in &mut self.replicas {
+    pub(super) fn wake_each(&mut self, mut f: impl FnMut(&mut Replica)) {
+        for (group, local) in &mut self.replicas {
             if !mutants::on(Mutant::RestThroughEvents) && self.awake.insert(*group) {
-                it.replica.engine.handle_wakeup();
+                local.replica.engine.handle_wakeup();
             }
-            f(&mut it.replica);
+            f(&mut local.replica);
         }
         self.due.extend(self.replicas.keys());
     }
 
-    /// The snapshots that must stay, also of groups that have no replica yet because the node has just started.
+    /// The snapshots whose files must be kept. Includes those of groups that have no replica yet because the node has
+    /// just started.
     pub(super) fn snapshots_in_use(&self) -> impl Iterator<Item = SnapshotName> + '_ {
         let stored = self.store.stored.values().filter_map(|stored| Some(stored.snapshot.as_ref()?.0));
         let removing = self.removing.values().flatten().copied();
@@ -215,18 +216,18 @@ impl GroupReplicas {
     }
 
     /// The log of a removed group is gone from the disk.
-    pub(super) fn removed(&mut self, group: GroupId) {
+    pub(super) fn handle_log_removed(&mut self, group: GroupId) {
         self.removing.remove(&group);
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Replica> {
-        self.replicas.values().map(|it| &it.replica)
+        self.replicas.values().map(|local| &local.replica)
     }
 
     pub(super) fn tick(&mut self) {
         for group in &self.awake {
-            if let Some(it) = self.replicas.get_mut(group) {
-                it.replica.engine.handle_tick();
+            if let Some(local) = self.replicas.get_mut(group) {
+                local.replica.engine.handle_tick();
             }
         }
         self.due.extend(&self.awake);
@@ -239,15 +240,15 @@ impl GroupReplicas {
 
     /// See [`engine::Engine::idle_ticks`].
     pub(super) fn idle_ticks(&self) -> usize {
-        let mut least = usize::MAX;
-        for it in self.awake.iter().filter_map(|group| self.replicas.get(group)) {
-            least = least.min(it.replica.engine.idle_ticks());
+        let mut min_ticks = usize::MAX;
+        for local in self.awake.iter().filter_map(|group| self.replicas.get(group)) {
+            min_ticks = min_ticks.min(local.replica.engine.idle_ticks());
             // Zero is the minimum, so the remaining groups need not be read.
-            if least == 0 {
+            if min_ticks == 0 {
                 break;
             }
         }
-        least
+        min_ticks
     }
 
     /// When a group must be polled at the latest, in nanoseconds of boottime; `u64::MAX` for never.
@@ -256,99 +257,100 @@ impl GroupReplicas {
     }
 
     /// The node closes: this node's leaders transfer their leadership, and give up at `until_ns`.
-    pub(super) fn leave(&mut self, until_ns: u64) {
-        self.for_each(|replica| replica.engine.handle_leaving(until_ns));
+    pub(super) fn transfer_leaderships(&mut self, until_ns: u64) {
+        self.wake_each(|replica| replica.engine.prepare_to_close(until_ns));
     }
 
     /// Whether calls of applications are pending, or a leader transfers its leadership.
-    pub(super) fn have_calls(&self) -> bool {
-        self.replicas.values().any(|it| it.replica.engine.has_pending_calls_beside(it.own))
+    pub(super) fn has_pending_calls(&self) -> bool {
+        self.replicas.values().any(|local| local.replica.engine.has_pending_calls_beyond(local.internal_calls))
     }
 
     /// Divides the memory for entries among the groups, if their number has changed much.
     fn share_memory(&mut self) {
-        let shares = shares_of(self.replicas.len());
+        let shares = memory_shares(self.replicas.len());
         if std::mem::replace(&mut self.shares, shares) != shares {
-            let engine::EngineSettings { entry_cache_bytes, max_fresh_bytes, .. } = self.store.settings;
-            for it in self.replicas.values_mut() {
-                it.replica.engine.limit_memory(entry_cache_bytes / shares, max_fresh_bytes / shares);
+            let engine::EngineSettings { entry_cache_bytes, max_buffered_bytes: max_fresh_bytes, .. } =
+                self.store.settings;
+            for local in self.replicas.values_mut() {
+                local.replica.engine.limit_memory(entry_cache_bytes / shares, max_fresh_bytes / shares);
             }
         }
     }
 
     /// Ends all calls, because the node closes.
     pub(super) fn close(&mut self, outputs: &mut VecDeque<Output>) {
-        for it in self.replicas.values_mut() {
-            it.end_calls(outputs);
+        for local in self.replicas.values_mut() {
+            local.end_calls(outputs);
         }
     }
 
-    /// See [`Replica::answer_all`].
+    /// See [`Replica::answer_all_overtaken`].
     pub(super) fn answer_all(&mut self, outputs: &mut VecDeque<Output>) {
-        self.replicas.values_mut().for_each(|it| it.replica.answer_all(outputs));
+        self.replicas.values_mut().for_each(|local| local.replica.answer_all_overtaken(outputs));
     }
 }
 
 impl GroupReplica {
     /// Whether the replica has moved to another member. Its log stays, in case the replica returns (rule G4).
-    fn is_former(&self) -> bool {
-        self.presence == Presence::Elsewhere
+    fn has_moved_away(&self) -> bool {
+        self.presence == Presence::NoReplica
     }
 
-    fn run(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
+    fn run_effect(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
         match effect.caller() {
-            Some(OWN) => self.own = self.own.saturating_sub(1),
-            Some(token) if is_of_tool(token) => {
+            Some(OWN) => self.internal_calls = self.internal_calls.saturating_sub(1),
+            Some(token) if is_tool_token(token) => {
                 outputs.extend(effect.into_end().map(|(token, end)| Output::AnswerTool(token, end)));
             }
-            _ => self.replica.run(effect, outputs),
+            _ => self.replica.run_effect(effect, outputs),
         }
     }
 
     fn end_calls(&mut self, outputs: &mut VecDeque<Output>) {
         for effect in self.replica.engine.close() {
-            self.run(effect, outputs);
+            self.run_effect(effect, outputs);
         }
     }
 
     /// The replica has moved to another member: ends the calls of this node itself and of operators' tools. The
     /// application's calls end when its group is closed, with the move as the reason.
-    fn leave(&mut self, outputs: &mut VecDeque<Output>) {
+    fn end_internal_and_tool_calls(&mut self, outputs: &mut VecDeque<Output>) {
         for effect in self.replica.engine.close() {
-            if effect.caller().is_none_or(|token| token == OWN || is_of_tool(token)) {
-                self.run(effect, outputs);
+            if effect.caller().is_none_or(|token| token == OWN || is_tool_token(token)) {
+                self.run_effect(effect, outputs);
             }
         }
     }
 
     /// The group was removed: fails the calls of operators' tools. The application's calls end when its group is
     /// closed.
-    fn refuse_tools(&mut self, outputs: &mut VecDeque<Output>) {
+    fn fail_tool_calls(&mut self, outputs: &mut VecDeque<Output>) {
         let calls = self.replica.engine.close();
-        for token in calls.iter().filter_map(Effect::caller).filter(|token| is_of_tool(*token)) {
-            let failure = Failure::Refused { reason: REMOVED.to_owned() };
+        for token in calls.iter().filter_map(Effect::caller).filter(|token| is_tool_token(*token)) {
+            let failure = Failure::Refused { reason: GROUP_REMOVED_REASON.to_owned() };
             outputs.push_back(Output::AnswerTool(token, CallEnd::Failed(failure)));
         }
     }
 
     /// Passes the application's applied index to the engine.
-    fn follow_application(&mut self) {
+    fn sync_applied_index(&mut self) {
         if let Application::Open(cursor) = &self.application {
-            self.replica.application_applied(cursor.applied());
+            self.replica.set_application_applied(cursor.applied());
         }
     }
 }
 
 /// Whether a call comes from an operator's tool. The tokens of clients' calls and of this node's own calls have both
 /// bits of [`CLIENT_TOKEN`].
-fn is_of_tool(token: Token) -> bool {
+fn is_tool_token(token: Token) -> bool {
     token & CLIENT_TOKEN == DRIVER_TOKEN
 }
 
 /// Into how many shares the memory is divided for this many groups. The result changes rarely, because each change
 /// updates all engines.
-fn shares_of(groups: usize) -> usize {
-    groups.next_power_of_two().max(SHARES_MIN)
+fn memory_shares(groups: usize) -> usize {
+    groups.next_power_of_two().max(MEMORY_SHARES_MIN)
 }
 
 impl Node {
@@ -368,36 +370,36 @@ impl Node {
 
     fn poll_group(&mut self, group: GroupId, routes: &dyn Routes) -> Result<(), Fault> {
         let now = self.now.clock;
-        let is_late = |it: &GroupReplica| now.boottime_ns >= it.replica.engine.next_deadline_ns();
-        let obstacle = match self.groups.replicas.get(&group).is_some_and(|it| is_late(it)) {
+        let is_past_deadline = |local: &GroupReplica| now.boottime_ns >= local.replica.engine.next_deadline_ns();
+        let obstacle = match self.groups.replicas.get(&group).is_some_and(|local| is_past_deadline(local)) {
             true => self.obstacle(routes),
             false => None,
         };
-        let Some(it) = self.groups.replicas.get_mut(&group) else { return Ok(()) };
-        it.follow_application();
-        it.replica.engine.handle_obstacle(obstacle);
-        let (mut of_clients, mut changed) = (Vec::new(), None);
-        for effect in it.replica.engine.poll(now)? {
+        let Some(local) = self.groups.replicas.get_mut(&group) else { return Ok(()) };
+        local.sync_applied_index();
+        local.replica.engine.set_no_leader_reason(obstacle);
+        let (mut client_effects, mut new_leadership) = (Vec::new(), None);
+        for effect in local.replica.engine.poll(now)? {
             if let Effect::Leadership(leadership) = &effect {
                 let (node, term, leader) = (self.id, leadership.term, leadership.leader.unwrap_or(0));
                 tracing::debug!(node, group, term, leader, "node {leader} leads group {group} in term {term}");
-                changed = Some(*leadership);
+                new_leadership = Some(*leadership);
             }
             match effect.caller() {
-                Some(token) if token != OWN && is_clients(token) => of_clients.push(effect),
-                _ => it.run(effect, &mut self.outputs),
+                Some(token) if token != OWN && is_client_token(token) => client_effects.push(effect),
+                _ => local.run_effect(effect, &mut self.outputs),
             }
         }
-        it.replica.answer_late(now.boottime_ns, &mut self.outputs);
-        if it.load.note(&it.replica.engine.volume(), now.boottime_ns) {
+        local.replica.answer_expired_overtaken(now.boottime_ns, &mut self.outputs);
+        if local.load.update(&local.replica.engine.usage(), now.boottime_ns) {
             self.groups.balance.note_work(group);
         }
-        let wakes_ns = it.replica.wakes_at_ns();
-        let before_ns = std::mem::replace(&mut it.wakes_ns, wakes_ns);
-        if it.replica.engine.has_more() {
+        let wakes_ns = local.replica.wakes_at_ns();
+        let before_ns = std::mem::replace(&mut local.wake_at_ns, wakes_ns);
+        if local.replica.engine.has_more() {
             self.groups.due.insert(group);
-        } else if it.is_former() || it.replica.engine.may_rest() {
-            it.replica.engine.free_buffers();
+        } else if local.has_moved_away() || local.replica.engine.may_rest() {
+            local.replica.engine.free_buffers();
             self.groups.awake.remove(&group);
         }
         self.groups.alarms.remove(&(before_ns, group));
@@ -406,22 +408,22 @@ impl Node {
         }
         self.groups.recount(group, self.id);
         self.groups.polled.push(group);
-        of_clients.into_iter().for_each(|effect| self.answer_other(group, effect, routes));
+        client_effects.into_iter().for_each(|effect| self.answer_client_or_tool(group, effect, routes));
         if self.groups.clients(group).is_some() {
-            changed.into_iter().for_each(|leadership| self.send_leader_to_clients(group, leadership, routes));
-            self.watch_clients(group, routes, |clients, context| clients.notify(context));
+            new_leadership.into_iter().for_each(|leadership| self.send_leader_to_clients(group, leadership, routes));
+            self.with_clients_no_wake(group, routes, |clients, context| clients.send_due_answers(context));
         }
         Ok(())
     }
 
-    /// The groups that this round has polled. Their applications may have to be handed something.
-    pub fn polled_groups(&mut self) -> Vec<GroupId> {
+    /// The groups that this round has polled. They may have entries for their applications.
+    pub fn take_polled_groups(&mut self) -> Vec<GroupId> {
         std::mem::take(&mut self.groups.polled)
     }
 
     /// The replica of a group besides the first one.
     pub fn group(&self, group: GroupId) -> Option<&Replica> {
-        self.groups.replicas.get(&group).map(|it| &it.replica)
+        self.groups.replicas.get(&group).map(|local| &local.replica)
     }
 
     /// Whether the replica of a group gets ticks. See rule G3.
@@ -436,13 +438,13 @@ impl Node {
 
     /// The disk is almost full, or the log is much too long. The first group, and all groups with a long log, take a
     /// snapshot and remove the entries before it.
-    pub fn handle_shortage(&mut self) {
-        self.replica.engine.handle_shortage();
-        self.groups.for_each(|replica| {
-            let (status, volume) = (replica.engine.status(), replica.engine.volume());
+    pub fn handle_disk_shortage(&mut self) {
+        self.replica.engine.handle_low_disk_space();
+        self.groups.wake_each(|replica| {
+            let (status, volume) = (replica.engine.status(), replica.engine.usage());
             let entries = status.last_index.saturating_sub(status.first_index);
-            if entries >= LONG_LOG || volume.bytes >= LONG_LOG_BYTES {
-                replica.engine.handle_shortage();
+            if entries >= LONG_LOG_ENTRIES || volume.bytes >= LONG_LOG_BYTES {
+                replica.engine.handle_low_disk_space();
             }
         });
     }
@@ -453,7 +455,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_share_what_one_may_keep_in_memory() {
-        assert_eq!([0, 1, 16, 17, 10_000].map(shares_of), [16, 16, 16, 32, 16_384]);
+    fn the_number_of_memory_shares_is_a_power_of_two_and_at_least_16() {
+        assert_eq!([0, 1, 16, 17, 10_000].map(memory_shares), [16, 16, 16, 32, 16_384]);
     }
 }

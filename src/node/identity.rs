@@ -13,8 +13,8 @@ use crate::mutants::{self, Mutant};
 /// The key of the node record in the log.
 pub const KEY: &[u8] = b"node";
 
-/// How many nonces of earlier starts, and how many numbers of their last batches, a record keeps.
-const EARLIER_MAX: usize = 128;
+/// The largest length of [`NodeRecord::earlier_nonces`] and of [`NodeRecord::found_batches`].
+const EARLIER_STARTS_MAX: usize = 128;
 
 /// The format that this build writes.
 const VERSION: u32 = 1;
@@ -33,10 +33,10 @@ pub struct NodeRecord {
     /// A random number, drawn at each start. It distinguishes two copies of a directory that are started at the same
     /// time.
     pub nonce: u64,
-    /// The nonces of earlier starts, latest first, at most [`EARLIER_MAX`]. A peer remembers the nonce of the last
-    /// start that it has accepted. It refuses a copy of the directory that lacks that nonce, however often the copy was
-    /// started since.
-    pub earlier: Vec<u64>,
+    /// The nonces of earlier starts, latest first, at most [`EARLIER_STARTS_MAX`]. A peer remembers the nonce of the
+    /// last start that it has accepted. It refuses a copy of the directory that lacks that nonce, however often the
+    /// copy was started since.
+    pub earlier_nonces: Vec<u64>,
     /// The number of the last batch (one atomic write) in the log at this start, and at earlier ones, latest first.
     /// Older releases did not record it, so their starts are missing.
     pub found_batches: Vec<u64>,
@@ -45,7 +45,7 @@ pub struct NodeRecord {
     /// What this node remembers of its peers.
     pub peers: BTreeMap<NodeId, PeerRecord>,
     /// The addresses at which this node has last reached its peers.
-    pub reached: BTreeMap<NodeId, String>,
+    pub reached_addresses: BTreeMap<NodeId, String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -162,19 +162,30 @@ pub fn is_unformed(record: &[u8]) -> bool {
 impl NodeRecord {
     /// Returns the record for this start: a new one, or the stored one with the next boot number. `found_batch` is the
     /// last batch in the log. The record must be durable before the node sends anything.
-    pub fn boot(
+    pub fn for_this_start(
         stored: Option<&[u8]>,
         id: NodeId,
         cluster: &str,
-        drawn: &StartNonces,
+        nonces: &StartNonces,
         found_batch: u64,
     ) -> Result<Self, RecordError> {
-        let StartNonces { identity, nonce, .. } = *drawn;
+        let StartNonces { identity, nonce, .. } = *nonces;
         let Some(stored) = stored else {
             let (cluster, stage, peers, reached) =
                 (cluster.into(), FormationStage::Unformed, BTreeMap::new(), BTreeMap::new());
             let (earlier, found_batches) = (Vec::new(), vec![found_batch]);
-            return Ok(Self { id, cluster, identity, boot: 1, nonce, earlier, found_batches, stage, peers, reached });
+            return Ok(Self {
+                id,
+                cluster,
+                identity,
+                boot: 1,
+                nonce,
+                earlier_nonces: earlier,
+                found_batches,
+                stage,
+                peers,
+                reached_addresses: reached,
+            });
         };
         let record = Self::read(stored)?;
         if (record.id, record.cluster.as_str()) != (id, cluster) {
@@ -182,15 +193,15 @@ impl NodeRecord {
             return Err(RecordError::Foreign { found_id, found_cluster, id, cluster: cluster.into() });
         }
         let boot = record.boot;
-        let next = record.next(nonce, found_batch);
+        let next = record.for_next_start(nonce, found_batch);
         Ok(if mutants::on(Mutant::SameBootAgain) { Self { boot, ..next } } else { next })
     }
 
     /// Returns the record for the start after this one.
-    pub fn next(self, nonce: u64, found_batch: u64) -> Self {
-        let earlier = [self.nonce].into_iter().chain(self.earlier).take(EARLIER_MAX).collect();
-        let found_batches = [found_batch].into_iter().chain(self.found_batches).take(EARLIER_MAX).collect();
-        Self { boot: self.boot.saturating_add(1), nonce, earlier, found_batches, ..self }
+    pub fn for_next_start(self, nonce: u64, found_batch: u64) -> Self {
+        let earlier = [self.nonce].into_iter().chain(self.earlier_nonces).take(EARLIER_STARTS_MAX).collect();
+        let found_batches = [found_batch].into_iter().chain(self.found_batches).take(EARLIER_STARTS_MAX).collect();
+        Self { boot: self.boot.saturating_add(1), nonce, earlier_nonces: earlier, found_batches, ..self }
     }
 
     /// Decodes a stored record.
@@ -216,8 +227,8 @@ impl NodeRecord {
             stage,
             identities,
             peers: self.peers.iter().map(|(id, peer_record)| (*id, WirePeerRecord::new(peer_record))).collect(),
-            earlier: self.earlier.clone(),
-            reached: self.reached.clone(),
+            earlier: self.earlier_nonces.clone(),
+            reached: self.reached_addresses.clone(),
             found_batches: self.found_batches.clone(),
         };
         record.encode_to_vec()
@@ -230,7 +241,18 @@ impl NodeRecord {
             record.peers.into_iter().map(|(id, peer_record)| Some((id, peer_record.read()?))).collect::<Option<_>>()?;
         let WireRecord { id, cluster, boot, nonce, earlier, reached, found_batches, .. } = record;
         let identity = decode_identity(record.identity)?;
-        Some(Self { id, cluster, identity, boot, nonce, earlier, found_batches, stage, peers, reached })
+        Some(Self {
+            id,
+            cluster,
+            identity,
+            boot,
+            nonce,
+            earlier_nonces: earlier,
+            found_batches,
+            stage,
+            peers,
+            reached_addresses: reached,
+        })
     }
 }
 
@@ -240,45 +262,47 @@ mod tests {
 
     #[test]
     fn s2_every_start_increments_the_boot_number_and_keeps_the_identity() {
-        let first = NodeRecord::boot(None, 3, "shop", &StartNonces::new().unwrap(), 7).unwrap();
+        let first = NodeRecord::for_this_start(None, 3, "shop", &StartNonces::new().unwrap(), 7).unwrap();
         assert_eq!(first.boot, 1);
         let stage = FormationStage::Formed([(3, first.identity)].into());
         let peer = PeerRecord { identity: u128::MAX, boot: 2, nonce: 3, term: 4, voted_term: 5, index: 6, batch: 7 };
         let reached = BTreeMap::from([(9, "there:9".to_string())]);
-        let formed = NodeRecord { stage, peers: [(9, peer)].into(), reached, ..first.clone() };
-        let second = NodeRecord::boot(Some(&formed.encode()), 3, "shop", &StartNonces::new().unwrap(), 7).unwrap();
+        let formed = NodeRecord { stage, peers: [(9, peer)].into(), reached_addresses: reached, ..first.clone() };
+        let second =
+            NodeRecord::for_this_start(Some(&formed.encode()), 3, "shop", &StartNonces::new().unwrap(), 7).unwrap();
         assert_eq!((second.boot, second.identity, &second.stage), (2, first.identity, &formed.stage));
         assert_ne!(second.nonce, first.nonce);
-        assert_eq!(second.earlier, [first.nonce]);
-        assert_eq!((second.peers, second.reached), (formed.peers, formed.reached));
+        assert_eq!(second.earlier_nonces, [first.nonce]);
+        assert_eq!((second.peers, second.reached_addresses), (formed.peers, formed.reached_addresses));
     }
 
     #[test]
     fn s2_only_the_latest_nonces_are_kept() {
         let boot = |stored: Option<&[u8]>, nonce| {
-            NodeRecord::boot(stored, 3, "shop", &StartNonces { identity: 1, nonce, seed: 0 }, nonce).unwrap()
+            NodeRecord::for_this_start(stored, 3, "shop", &StartNonces { identity: 1, nonce, seed: 0 }, nonce).unwrap()
         };
         let mut record = boot(None, 1);
-        for nonce in 2..=EARLIER_MAX as u64 + 9 {
+        for nonce in 2..=EARLIER_STARTS_MAX as u64 + 9 {
             record = boot(Some(&record.encode()), nonce);
         }
-        assert_eq!(record.earlier.len(), EARLIER_MAX);
-        assert_eq!((record.earlier[0], record.earlier[EARLIER_MAX - 1]), (record.boot - 1, 9));
-        assert_eq!(record.found_batches.len(), EARLIER_MAX);
+        assert_eq!(record.earlier_nonces.len(), EARLIER_STARTS_MAX);
+        assert_eq!((record.earlier_nonces[0], record.earlier_nonces[EARLIER_STARTS_MAX - 1]), (record.boot - 1, 9));
+        assert_eq!(record.found_batches.len(), EARLIER_STARTS_MAX);
         assert_eq!((record.found_batches[0], record.found_batches[1]), (record.boot, record.boot - 1));
     }
 
     #[test]
     fn another_nodes_directory_is_refused() {
-        let record = NodeRecord::boot(None, 3, "shop", &StartNonces::new().unwrap(), 7).unwrap().encode();
+        let record = NodeRecord::for_this_start(None, 3, "shop", &StartNonces::new().unwrap(), 7).unwrap().encode();
         for (id, cluster) in [(2, "shop"), (3, "other")] {
-            let error =
-                NodeRecord::boot(Some(&record), id, cluster, &StartNonces::new().unwrap(), 7).unwrap_err().to_string();
+            let error = NodeRecord::for_this_start(Some(&record), id, cluster, &StartNonces::new().unwrap(), 7)
+                .unwrap_err()
+                .to_string();
             assert!(error.contains("node 3 of cluster \"shop\""), "{error}");
         }
         let newer = WireRecord { version: 2, ..WireRecord::decode(&record[..]).unwrap() }.encode_to_vec();
         assert_eq!(
-            NodeRecord::boot(Some(&newer), 3, "shop", &StartNonces::new().unwrap(), 7),
+            NodeRecord::for_this_start(Some(&newer), 3, "shop", &StartNonces::new().unwrap(), 7),
             Err(RecordError::Unreadable)
         );
     }

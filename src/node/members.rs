@@ -1,5 +1,5 @@
-//! What follows from changes of the members: which peers to dial, and which to inform. Also requests the changes that
-//! `initiative` chooses.
+//! Reacts to membership changes: decides which peers to dial, and which to inform. Also requests the automatic
+//! membership changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,44 +11,44 @@ use crate::engine::membership::{Change, Membership};
 use crate::engine::{CallEnd, NodeId, Token};
 pub(super) use crate::ids::OWN_TOKEN as OWN;
 use crate::mutants::{self, Mutant};
-use crate::node::initiative::Initiative;
-use crate::port::{Completion, Ended};
+use crate::node::auto_changes::AutoChanges;
+use crate::port::{Completion, Exclusion};
 use crate::transport::Source;
 
 /// The timeout of a change that this node requests by itself.
-const OWN_CHANGE: Duration = Duration::from_secs(5);
+const INTERNAL_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a removed member may stay connected, so that it learns of its removal and disconnects by itself.
 const REMOVED_GRACE: Duration = Duration::from_secs(2);
 
 /// Pending changes of the members.
 #[derive(Default)]
-pub(super) struct OwnChanges {
+pub(super) struct PendingChanges {
     /// The number of changes that this node has requested by itself. Closing does not wait for them.
-    pub own: usize,
+    pub internal_calls: usize,
     /// Calls of the application that only remove this node.
-    pub removing: BTreeSet<Token>,
+    pub self_removals: BTreeSet<Token>,
     /// Removed members that are still connected, and when to close their connections.
-    leaving: BTreeMap<NodeId, Duration>,
+    disconnect_at: BTreeMap<NodeId, Duration>,
 }
 
-impl OwnChanges {
+impl PendingChanges {
     /// A change that the node has requested by itself has ended.
-    pub(super) fn ended(&mut self) {
+    pub(super) fn finish_internal_call(&mut self) {
         if !mutants::on(Mutant::ChangeOnlyOnce) {
-            self.own = self.own.saturating_sub(1);
+            self.internal_calls = self.internal_calls.saturating_sub(1);
         }
     }
 
     /// A change that the application has requested has ended.
-    pub(super) fn answered(&mut self, token: Token) {
-        self.removing.remove(&token);
+    pub(super) fn finish_application_call(&mut self, token: Token) {
+        self.self_removals.remove(&token);
     }
 }
 
 impl Node {
     /// The ids of all other members.
-    pub fn others(&self) -> Vec<NodeId> {
-        self.members.borrow().formation.others()
+    pub fn other_members(&self) -> Vec<NodeId> {
+        self.members.borrow().formation.peer_ids()
     }
 
     /// Sends these peers this node's stage of forming the cluster, and the members that it knows.
@@ -61,52 +61,56 @@ impl Node {
 
     /// The members have changed: adjusts which peers are dialled, and informs them.
     pub(super) fn update_peers(&mut self, routes: &dyn Routes) {
-        self.put(Output::Members);
+        self.push_output(Output::MembersChanged);
         self.groups.wake_all();
         let after = self.replica.engine.membership().clone();
         let before = {
             let formation = &mut self.members.borrow_mut().formation;
             let before = formation.membership().clone();
-            formation.set_membership(after.clone(), self.replica.engine.votes());
+            formation.set_membership(after.clone(), self.replica.engine.is_voter());
             before
         };
         let address = |membership: &Membership, id| membership.members.get(id).map(|member| member.address.clone());
         let me = self.id;
         for (id, member) in after.members.iter().filter(|(id, _)| **id != me) {
-            let is_news = address(&before, id).as_ref() != Some(&member.address);
-            let is_here = member.address == self.advertised();
-            if is_news && !is_here && !member.address.is_empty() {
+            let is_new_address = address(&before, id).as_ref() != Some(&member.address);
+            let is_own_address = member.address == self.advertised();
+            if is_new_address && !is_own_address && !member.address.is_empty() {
                 let address = member.address.clone();
-                self.put(Output::LearnAddress { peer: *id, source: Source::Logged, address });
+                self.push_output(Output::LearnAddress { peer: *id, source: Source::RaftLog, address });
             }
         }
         // New members learn that they belong to the cluster, and removed ones that they do not: a removed member may
         // never receive the entry that removes it (etcd #796).
-        let gone = self.members.borrow_mut().gone(&before, &self.settings.listed, &routes.all_connected());
-        self.report_formation(self.others().into_iter().chain(gone.iter().copied()));
+        let gone = self.members.borrow_mut().take_departed_peers(
+            &before,
+            &self.settings.listed_members,
+            &routes.connected_peers(),
+        );
+        self.report_formation(self.other_members().into_iter().chain(gone.iter().copied()));
         for gone in gone {
             tracing::info!(node = self.id, peer = gone, "node {gone} is no longer a member of the cluster");
-            self.put(Output::StopDialling(gone));
-            self.changes.leaving.entry(gone).or_insert(self.now.up + REMOVED_GRACE);
+            self.push_output(Output::StopDialling(gone));
+            self.changes.disconnect_at.entry(gone).or_insert(self.now.uptime + REMOVED_GRACE);
         }
         // A listed node that was about to be disconnected as a non-member may have joined since.
-        self.changes.leaving.retain(|id, _| !after.members.contains_key(id));
-        self.stop_searching(routes);
+        self.changes.disconnect_at.retain(|id, _| !after.members.contains_key(id));
+        self.stop_dialling_non_members(routes);
     }
 
     /// Once this node has a leader, stops dialling listed nodes that are not members, and addresses that are only
     /// guesses.
-    pub(super) fn stop_searching(&mut self, routes: &dyn Routes) {
+    pub(super) fn stop_dialling_non_members(&mut self, routes: &dyn Routes) {
         if self.replica.engine.leader().0.is_none() {
             return;
         }
-        let Some(extra) = self.members.borrow().extra_peers(&self.settings.listed) else { return };
+        let Some(extra) = self.members.borrow().extra_peers(&self.settings.listed_members) else { return };
         for peer in extra {
             if !routes.is_connected(peer) {
-                self.put(Output::StopDialling(peer));
+                self.push_output(Output::StopDialling(peer));
             }
         }
-        self.put(Output::ClearGuesses);
+        self.push_output(Output::ClearGuesses);
     }
 
     /// Requests a change of the members. If it adds one, the known addresses of the present members are written to the
@@ -123,29 +127,29 @@ impl Node {
         routes: &dyn Routes,
     ) {
         if changes.iter().any(|change| matches!(change, Change::AddLearner { .. })) {
-            let unknown =
+            let without_address =
                 self.replica.engine.membership().members.iter().filter(|(_, member)| member.address.is_empty());
-            let updates = unknown.filter_map(|(id, _)| {
+            let updates = without_address.filter_map(|(id, _)| {
                 let address = if *id == self.id { self.advertised() } else { routes.address_of(*id)? };
                 let change = Change::Update { id: *id, identity: 0, address: address.clone(), metadata: None };
                 (!address.is_empty()).then_some(change)
             });
             let updates = updates.collect::<Vec<_>>();
             if !updates.is_empty() {
-                self.change_own(updates, false, deadline_ns);
+                self.request_internal_change(updates, false, deadline_ns);
             }
         }
         self.replica.engine.handle_change(token, changes, is_guarded, deadline_ns);
     }
 
     /// This node no longer belongs to the cluster. If it was removed, a peer may have reported that before this node
-    /// has applied the change. So calls that requested only this node's removal have succeeded.
-    pub fn handle_ended(&mut self, ended: Ended, routes: &dyn Routes) {
-        if ended != Ended::Removed {
+    /// has applied the change. Pending calls that requested only this node's removal therefore end with success here.
+    pub fn handle_exclusion(&mut self, ended: Exclusion, routes: &dyn Routes) {
+        if ended != Exclusion::Removed {
             return;
         }
         let (index, ids) = (self.replica.engine.membership().version, vec![self.id]);
-        for token in std::mem::take(&mut self.changes.removing) {
+        for token in std::mem::take(&mut self.changes.self_removals) {
             self.deliver(Completion::Ended(token, CallEnd::Changed { index, ids: ids.clone() }));
         }
         for effect in self.replica.engine.finish_joint() {
@@ -159,15 +163,15 @@ impl Node {
         let logged = membership.members.get(&id).map(|member| member.address.clone()).filter(|it| !it.is_empty());
         // A changed address is dialled only once the change is durable here. Until then, the log's address is the newer
         // one.
-        let is_news = membership.version != self.members.borrow().formation.membership().version;
-        let known = if is_news { logged.or(dialled) } else { dialled.or(logged) };
+        let is_log_newer = membership.version != self.members.borrow().formation.membership().version;
+        let known = if is_log_newer { logged.or(dialled) } else { dialled.or(logged) };
         known.unwrap_or_default()
     }
 
     /// The address at which other nodes are to dial this one.
     pub fn own_address(&self, routes: &dyn Routes) -> String {
         match self.advertised() {
-            advertised if advertised.is_empty() => routes.listens_at(),
+            advertised if advertised.is_empty() => routes.listen_address(),
             advertised => advertised,
         }
     }
@@ -176,15 +180,15 @@ impl Node {
         self.members.borrow().advertise.clone()
     }
 
-    /// Disconnects removed members, and requests the next change that this node makes by itself ([`Initiative`]).
+    /// Disconnects removed members, and requests the next change that this node makes by itself ([`AutoChanges`]).
     pub(super) fn tick_members(&mut self, routes: &dyn Routes) {
-        let now = self.now.up;
-        let over = self.changes.leaving.iter().filter(|(_, until)| **until <= now).map(|(id, _)| *id);
-        for gone in over.collect::<Vec<_>>() {
-            self.changes.leaving.remove(&gone);
-            self.put(Output::HangUp(gone));
+        let now = self.now.uptime;
+        let expired = self.changes.disconnect_at.iter().filter(|(_, until)| **until <= now).map(|(id, _)| *id);
+        for gone in expired.collect::<Vec<_>>() {
+            self.changes.disconnect_at.remove(&gone);
+            self.push_output(Output::Disconnect(gone));
         }
-        if self.changes.own > 0 || self.closing.has_begun() {
+        if self.changes.internal_calls > 0 || self.closing.has_begun() {
             return;
         }
         let has_old_claims = self.settings.frees_earlier_locks && self.replica.engine.has_claims_of_earlier_start();
@@ -198,28 +202,28 @@ impl Node {
             let (members, Self { replica, settings, .. }) = (self.members.borrow(), &*self);
             let (name, metadata) = (settings.name.as_ref(), settings.metadata.as_ref());
             let is_connected = |id| routes.is_connected(id);
-            Initiative { engine: &replica.engine, members: &members, name, metadata, is_connected: &is_connected }
+            AutoChanges { engine: &replica.engine, members: &members, name, metadata, is_connected: &is_connected }
                 .next()
         };
         let Some(changes) = changes else { return };
-        self.change_own(changes, false, self.own_deadline_ns());
+        self.request_internal_change(changes, false, self.internal_deadline_ns());
     }
 
-    pub(super) fn own_deadline_ns(&self) -> u64 {
-        self.now.clock.boottime_ns.saturating_add(OWN_CHANGE.as_nanos() as u64)
+    pub(super) fn internal_deadline_ns(&self) -> u64 {
+        self.now.clock.boottime_ns.saturating_add(INTERNAL_CALL_TIMEOUT.as_nanos() as u64)
     }
 
     /// Proposes a renewal, because any lock command of this start frees the locks of an earlier start. That start has
     /// ended: otherwise this process could not open the data directory.
     fn free_claims_of_earlier_start(&mut self) {
-        self.changes.own += 1;
+        self.changes.internal_calls += 1;
         let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());
-        self.replica.engine.handle_proposal(OWN, command, self.own_deadline_ns());
+        self.replica.engine.handle_proposal(OWN, command, self.internal_deadline_ns());
     }
 
-    pub(super) fn change_own(&mut self, changes: Vec<Change>, is_guarded: bool, deadline_ns: u64) {
-        self.changes.own += 1;
+    pub(super) fn request_internal_change(&mut self, changes: Vec<Change>, is_guarded: bool, deadline_ns: u64) {
+        self.changes.internal_calls += 1;
         self.replica.engine.handle_change(OWN, &changes, is_guarded, deadline_ns);
-        self.put(Output::Changes(changes));
+        self.push_output(Output::LogAutoChanges(changes));
     }
 }

@@ -21,10 +21,10 @@
 //! | `requests` | requests of the application |
 //! | `snapshot_files` | when the files of unused snapshots are removed |
 //! | `members` | changes of the members, and which peers to dial and to inform |
-//! | [`initiative`] | changes of the members that a node requests by itself |
+//! | [`auto_changes`] | changes of the members that a node requests by itself |
 //! | `ticks` | when the engine's clock ticks, and how long a node may sleep |
 //! | `tuning` | times and limits |
-//! | `trouble` | texts for errors and logs: who leads, and why there is no connection, no leader, or no cluster yet |
+//! | `diagnostics` | texts for errors and logs: who leads, and why there is no connection, no leader, or no cluster yet |
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,13 +32,14 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::time::Duration;
 
+pub(crate) mod auto_changes;
 mod clients;
+mod diagnostics;
 mod events;
 pub(crate) mod gate;
 mod group_clients;
 pub mod groups;
 pub(crate) mod identity;
-pub(crate) mod initiative;
 mod members;
 pub mod output;
 pub(crate) mod peer_record;
@@ -48,15 +49,14 @@ mod requests;
 pub mod round;
 mod snapshot_files;
 mod ticks;
-mod trouble;
 pub(crate) mod tuning;
 
 use self::clients::HostedClients;
 use self::gate::Members;
 use self::group_clients::GroupClients;
 use self::groups::GroupReplicas;
-use self::members::OwnChanges;
-pub use self::output::{Durable, DurableReadies, Output, Packet, Routes, Task};
+use self::members::PendingChanges;
+pub use self::output::{DurableReadies, DurableWrites, Output, Packet, Routes, WriteTask};
 use self::records::Records;
 pub use self::replica::Replica;
 use self::snapshot_files::SnapshotFiles;
@@ -65,11 +65,11 @@ pub use self::tuning::{AdminFrom, Tuning};
 use crate::engine::membership::Metadata;
 use crate::engine::{CallEnd, Effect, Engine, Fault, GroupId, Leadership, NodeId, Now, Rejection};
 use crate::mutants::{self, Mutant};
-use crate::port::{Completion, Ended, ForClients, DRIVER_TOKEN};
+use crate::port::{ClientCommandMetrics, Completion, Exclusion, DRIVER_TOKEN};
 use crate::transport::LogLimiter;
 
 /// The size of one batch of entries for the application, in bytes.
-pub const APPLY_BYTES: usize = 256 << 10;
+pub const APPLY_BATCH_BYTES: usize = 256 << 10;
 /// The shortest time to live of a client's session.
 pub const SESSION_TTL_MIN: Duration = Duration::from_secs(5);
 
@@ -78,13 +78,13 @@ pub const SESSION_TTL_MIN: Duration = Duration::from_secs(5);
 pub const LOAD_WARM_UP: Duration = Duration::from_secs(30);
 
 /// The interval at which the results of ended sessions are removed.
-const SWEEP_EVERY: Duration = Duration::from_secs(5);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The present time on several clocks, which the environment reads.
+/// The current time on several clocks, as the environment has read it.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Moment {
+pub struct ClockReading {
     /// Time since some moment in this process, for ticks and timeouts.
-    pub up: Duration,
+    pub uptime: Duration,
     /// Boottime and the wall clock.
     pub clock: Now,
 }
@@ -96,7 +96,7 @@ pub struct NodeSettings {
     /// The cluster's name.
     pub cluster: String,
     /// The members that this node was started with, and their addresses.
-    pub listed: BTreeMap<NodeId, String>,
+    pub listed_members: BTreeMap<NodeId, String>,
     /// The node's name, if it joins by name.
     pub name: Option<String>,
     /// The metadata that the application sets for this node; `None` leaves those in the log as they are.
@@ -122,10 +122,10 @@ pub struct Node {
     groups: GroupReplicas,
     /// The members, and what this node remembers of them. `gate::Gate` shares it.
     pub members: Rc<RefCell<Members>>,
-    now: Moment,
+    now: ClockReading,
     outputs: VecDeque<Output>,
     records: Records,
-    changes: OwnChanges,
+    changes: PendingChanges,
     ticks: Ticks,
     hosting: Hosting,
     snapshot_files: SnapshotFiles,
@@ -140,18 +140,18 @@ struct Hosting {
     first: HostedClients,
     group_clients: GroupClients,
     /// The commands of all clients, counted by outcome.
-    counts: ForClients,
+    counts: ClientCommandMetrics,
     /// When the results of ended sessions were last removed.
-    swept: Duration,
+    swept_at: Duration,
 }
 
-/// Whether this node closes, and which peers have closed.
+/// Whether this node is closing, and which peers have closed.
 #[derive(Default)]
 struct Closing {
     /// While the node closes: until when it waits for pending calls.
     until: Option<Duration>,
     /// Peers that have closed properly and not come back.
-    gone: BTreeSet<NodeId>,
+    closed_peers: BTreeSet<NodeId>,
 }
 
 impl Closing {
@@ -168,19 +168,19 @@ impl Closing {
 /// What a node has to report in its status, and what it has logged.
 struct Reporting {
     /// Whether the status may have changed, apart from its counters and indexes.
-    has_news: bool,
+    is_status_changed: bool,
     /// Limits how often the same message is logged.
     log_limiter: LogLimiter<Duration>,
 }
 
 impl Node {
-    /// Creates a node that starts for the first time, or again. `replica` is that of the first group.
+    /// Creates a node that starts for the first time, or again. `replica` is the first group's replica.
     pub fn new(
         settings: NodeSettings,
         replica: Replica,
         groups: GroupReplicas,
         members: Rc<RefCell<Members>>,
-        now: Moment,
+        now: ClockReading,
     ) -> Self {
         let next = members.borrow().formation.next_stage();
         let mut node = Self {
@@ -190,14 +190,14 @@ impl Node {
             members,
             now,
             outputs: VecDeque::new(),
-            records: Records::new(now.up),
-            changes: OwnChanges::default(),
-            ticks: Ticks::new(now.up + settings.tuning.tick()),
+            records: Records::new(now.uptime),
+            changes: PendingChanges::default(),
+            ticks: Ticks::new(now.uptime + settings.tuning.tick_interval()),
             settings,
-            hosting: Hosting { swept: now.up, ..Hosting::default() },
+            hosting: Hosting { swept_at: now.uptime, ..Hosting::default() },
             snapshot_files: SnapshotFiles::default(),
             closing: Closing::default(),
-            reporting: Reporting { has_news: true, log_limiter: LogLimiter::default() },
+            reporting: Reporting { is_status_changed: true, log_limiter: LogLimiter::default() },
         };
         node.store_stage(next);
         node
@@ -208,13 +208,13 @@ impl Node {
         self.outputs.pop_front()
     }
 
-    fn put(&mut self, output: Output) {
+    fn push_output(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
 
-    /// Hands something to the application of the first group.
+    /// Passes a completion to the application of the first group.
     fn deliver(&mut self, completion: Completion) {
-        self.put(Output::Deliver(self.replica.group, completion));
+        self.push_output(Output::Deliver(self.replica.group, completion));
     }
 
     /// Returns this node's replica of a group, and wakes it for a call or an event (rule G3).
@@ -231,16 +231,16 @@ impl Node {
     }
 
     fn send(&mut self, to: NodeId, packet: Packet) {
-        self.put(Output::Send { to, packet });
+        self.push_output(Output::Send { to, packet });
     }
 
     fn may_log(&mut self, what: impl Hash) -> bool {
-        self.reporting.log_limiter.may_log(what, self.now.up)
+        self.reporting.log_limiter.may_log(what, self.now.uptime)
     }
 
     /// Whether the status may have changed since the last call, apart from its counters and indexes.
-    pub fn take_news(&mut self) -> bool {
-        std::mem::take(&mut self.reporting.has_news)
+    pub fn take_status_changed(&mut self) -> bool {
+        std::mem::take(&mut self.reporting.is_status_changed)
     }
 
     /// The packet was not sent, because there is no connection to `to`.
@@ -264,7 +264,7 @@ impl Node {
     }
 
     /// Data has become durable. Readies and node records become durable in the order of their outputs (rule P1).
-    pub fn handle_durable(&mut self, Durable { groups, node_record, removed }: Durable) {
+    pub fn handle_durable(&mut self, DurableWrites { groups, node_record, removed }: DurableWrites) {
         let has_snapshot = !removed.is_empty() || groups.values().any(|readies| readies.snapshot.is_some());
         for (group, DurableReadies { through, snapshot }) in groups {
             // A replica may rest while its last write is under way.
@@ -272,17 +272,17 @@ impl Node {
                 if group == self.replica.group { Some(&mut self.replica) } else { self.groups.poll_soon(group) };
             let Some(replica) = replica else { continue };
             if let Some(name) = snapshot {
-                replica.engine.handle_recorded(name);
+                replica.engine.handle_snapshot_recorded(name);
             }
             replica.engine.handle_persisted(through);
         }
-        removed.into_iter().for_each(|group| self.groups.removed(group));
+        removed.into_iter().for_each(|group| self.groups.handle_log_removed(group));
         if has_snapshot {
             self.snapshot_files.has_unused = true;
             self.remove_unused_snapshots();
         }
         if let Some(number) = node_record {
-            self.record_stored(number);
+            self.handle_record_durable(number);
         }
     }
 
@@ -290,17 +290,17 @@ impl Node {
     ///
     /// # Errors
     /// The node cannot continue.
-    pub fn poll(&mut self, now: Moment, routes: &dyn Routes) -> Result<bool, Fault> {
+    pub fn poll(&mut self, now: ClockReading, routes: &dyn Routes) -> Result<bool, Fault> {
         let has_ticked = self.tick(routes);
         if has_ticked {
             self.tick_clients(routes);
             self.remove_unused_snapshots();
         }
-        self.record_when_due(has_ticked);
+        self.write_record_if_due(has_ticked);
         self.now = now;
         if now.clock.boottime_ns >= self.replica.engine.next_deadline_ns() {
             let obstacle = self.obstacle(routes);
-            self.replica.engine.handle_obstacle(obstacle);
+            self.replica.engine.set_no_leader_reason(obstacle);
         }
         for effect in self.replica.engine.poll(now.clock)? {
             match effect {
@@ -309,53 +309,58 @@ impl Node {
             }
         }
         // If a proposal took effect inside an installed snapshot, its call has no result. The call normally ends once
-        // the application has been handed that state, but at the latest at its deadline.
+        // the application has received that state, but at the latest at its deadline.
         if !mutants::on(Mutant::OvertakenOutlivesDeadline) {
-            self.replica.answer_late(now.clock.boottime_ns, &mut self.outputs);
+            self.replica.answer_expired_overtaken(now.clock.boottime_ns, &mut self.outputs);
         }
         self.poll_groups(routes)?;
-        self.admit_to_groups(routes);
-        self.watch_clients(self.replica.group, routes, |clients, context| clients.notify(context));
+        self.open_pending_sessions(routes);
+        self.with_clients_no_wake(self.replica.group, routes, |clients, context| clients.send_due_answers(context));
         Ok(has_ticked)
     }
 
     fn run_effect(&mut self, effect: Effect, routes: &dyn Routes) {
         match effect.caller() {
-            Some(members::OWN) => return self.changes.ended(),
+            Some(members::OWN) => return self.changes.finish_internal_call(),
             Some(token) if token & DRIVER_TOKEN != 0 => {
-                return self.answer_other(self.replica.group, effect, routes);
+                return self.answer_client_or_tool(self.replica.group, effect, routes);
             }
             _ => {}
         }
         match &effect {
-            Effect::Ended(token, CallEnd::Failed(_)) | Effect::Overtaken { token, .. } => self.changes.answered(*token),
+            Effect::Ended(token, CallEnd::Failed(_)) | Effect::AppliedWithoutResult { token, .. } => {
+                self.changes.finish_application_call(*token)
+            }
             Effect::Ended(token, CallEnd::Changed { .. }) => {
-                self.changes.answered(*token);
-                self.reporting.has_news = true;
+                self.changes.finish_application_call(*token);
+                self.reporting.is_status_changed = true;
             }
             Effect::Membership => self.update_peers(routes),
             Effect::Leadership(leadership) => {
-                self.reporting.has_news = true;
+                self.reporting.is_status_changed = true;
                 if leadership.leader.is_none() {
                     // The leaders of other groups may be unreachable too, and resting replicas would not notice.
                     self.groups.wake_all();
                 }
                 self.log_leader(self.replica.group, leadership.term, leadership.leader);
-                self.stop_searching(routes);
+                self.stop_dialling_non_members(routes);
                 self.send_leader_to_clients(self.replica.group, *leadership, routes);
             }
             _ => {}
         }
-        self.replica.run(effect, &mut self.outputs);
+        self.replica.run_effect(effect, &mut self.outputs);
     }
 
     /// A call of a client or of an operator's tool has ended.
-    fn answer_other(&mut self, group: GroupId, effect: Effect, routes: &dyn Routes) {
+    fn answer_client_or_tool(&mut self, group: GroupId, effect: Effect, routes: &dyn Routes) {
         // `HostedClients` holds a client's answer until the application has reached its index. A tool is answered now.
-        let Some((token, end)) = effect.into_end().filter(|(token, _)| !self.table_changed(*token)) else { return };
-        let answered = self.watch_clients(group, routes, |clients, context| clients.answer(context, token, end));
+        let Some((token, end)) = effect.into_end().filter(|(token, _)| !self.finish_table_change(*token)) else {
+            return;
+        };
+        let answered =
+            self.with_clients_no_wake(group, routes, |clients, context| clients.handle_call_end(context, token, end));
         if let Some(end) = answered.flatten() {
-            self.put(Output::AnswerTool(token, end));
+            self.push_output(Output::AnswerTool(token, end));
         }
     }
 
@@ -365,14 +370,14 @@ impl Node {
         Leadership { term, leader, .. }: Leadership,
         routes: &dyn Routes,
     ) {
-        self.watch_clients(group, routes, |clients, context| clients.send_leader_to_all(context, term, leader));
+        self.with_clients_no_wake(group, routes, |clients, context| clients.send_leader_to_all(context, term, leader));
     }
 
     /// Renews the sessions of connected clients, and removes the results of ended sessions.
     fn tick_clients(&mut self, routes: &dyn Routes) {
-        let now = self.now.up;
-        if now.saturating_sub(self.hosting.swept) >= SWEEP_EVERY {
-            self.hosting.swept = now;
+        let now = self.now.uptime;
+        if now.saturating_sub(self.hosting.swept_at) >= SWEEP_INTERVAL {
+            self.hosting.swept_at = now;
             self.groups.iter().chain([&self.replica]).for_each(Replica::sweep_results);
         }
         for group in self.groups.with_due_clients(now).into_iter().chain([self.replica.group]) {
@@ -380,37 +385,37 @@ impl Node {
         }
     }
 
-    /// Returns the next applied index of a group's application at which a client must be sent something; `u64::MAX` for
-    /// none.
-    pub fn awaited_of_application(&self, group: GroupId) -> u64 {
+    /// Returns the next applied index of a group's application at which an answer or update for a client is due;
+    /// `u64::MAX` for none.
+    pub fn next_awaited_index(&self, group: GroupId) -> u64 {
         match group == self.replica.group {
-            true => self.hosting.first.awaited_of_application(),
-            false => self.groups.clients(group).map_or(u64::MAX, HostedClients::awaited_of_application),
+            true => self.hosting.first.next_awaited_index(),
+            false => self.groups.clients(group).map_or(u64::MAX, HostedClients::next_awaited_index),
         }
     }
 
     /// Returns the connected clients of the first group that have a session: the connection, the session, the time
     /// since the client connected, and the time since its last call.
     pub fn connected_clients(&self) -> impl Iterator<Item = (u64, NodeId, Duration, Duration)> + '_ {
-        self.hosting.first.connected_clients(self.now.up)
+        self.hosting.first.connected_clients(self.now.uptime)
     }
 
     /// Returns the number of connected clients, the number of their pending calls, and the counts of their commands by
     /// outcome, for all groups.
-    pub fn measured_for_clients(&self) -> (u64, u64, ForClients) {
+    pub fn client_metrics(&self) -> (u64, u64, ClientCommandMetrics) {
         let counts = self.groups.all_clients().chain([&self.hosting.first]).map(HostedClients::counts);
         let (clients, calls) = counts.fold((0, 0), |all, (clients, calls)| (all.0 + clients, all.1 + calls));
         (clients, calls, self.hosting.counts)
     }
 
-    /// Hands the application what the engine has applied, unless the `queued` bytes that already wait for it are too
-    /// many (rule C1).
+    /// Delivers the entries that the engine has applied to the application, as far as its queue has room (rule C1).
+    /// `queued` is the size of that queue in bytes.
     ///
     /// # Errors
     /// The log cannot be read.
-    pub fn hand_out(&mut self, queued: usize) -> Result<(), Fault> {
-        let room = self.replica.room(&self.settings.tuning);
-        self.replica.hand_out(queued, room, &mut self.outputs).map(drop)
+    pub fn deliver_entries(&mut self, queued: usize) -> Result<(), Fault> {
+        let room = self.replica.delivery_limits(&self.settings.tuning);
+        self.replica.deliver_entries(queued, room, &mut self.outputs).map(drop)
     }
 
     /// Whether the last round was cut short, and has left work for the next one.
@@ -421,8 +426,8 @@ impl Node {
     // Closing
 
     /// Why this node no longer belongs to the cluster; `None` if it does.
-    pub fn ended(&self) -> Option<Ended> {
-        self.members.borrow().ended()
+    pub fn exclusion(&self) -> Option<Exclusion> {
+        self.members.borrow().exclusion()
     }
 
     /// Whether the application has asked this node to close.
@@ -432,11 +437,16 @@ impl Node {
 
     /// Whether a closing node can end now, because no call is pending or it has waited long enough.
     pub fn is_drained(&self) -> bool {
-        let is_busy = || self.replica.engine.has_pending_calls_beside(self.changes.own) || self.groups.have_calls();
+        let is_busy = || {
+            self.replica.engine.has_pending_calls_beyond(self.changes.internal_calls) || self.groups.has_pending_calls()
+        };
         // When a whole cluster closes, the last nodes have no majority left, so their pending calls cannot succeed.
-        let is_over =
-            |until| !is_busy() || self.now.up >= until || !self.replica.engine.has_quorum_without(&self.closing.gone);
-        self.closing.until.is_some_and(is_over)
+        let can_end = |until| {
+            !is_busy()
+                || self.now.uptime >= until
+                || !self.replica.engine.has_quorum_without(&self.closing.closed_peers)
+        };
+        self.closing.until.is_some_and(can_end)
     }
 
     /// Ends all pending calls, because the application closes this node.
@@ -449,13 +459,13 @@ impl Node {
     }
 
     /// Queues the last completions for the application. If the node ends properly (`clean`), it also informs the peers
-    /// what its disk holds; [`Self::record_at_end`] then stores what the peers' disks hold.
+    /// what its disk holds; [`Self::write_final_record`] then stores what the peers' disks hold.
     pub fn finish(&mut self, clean: bool) {
         if !clean {
             // The outputs of the failed round must not take effect.
             self.outputs.clear();
         }
-        self.replica.answer_all(&mut self.outputs);
+        self.replica.answer_all_overtaken(&mut self.outputs);
         self.groups.answer_all(&mut self.outputs);
         if clean {
             self.report_durable();

@@ -1,4 +1,5 @@
-//! What a node's environment, the driver or the simulator, does for it, and what the node asks it.
+//! The interface between a node and its environment (the driver or the simulator): the node's outputs, and its queries
+//! about connections.
 
 use std::collections::BTreeMap;
 
@@ -6,18 +7,18 @@ use raft::eraftpb::Message;
 
 use crate::engine::command::Command;
 use crate::engine::membership::Change;
-use crate::engine::{CallEnd, GroupId, Marker, NodeId, Persist, Token};
+use crate::engine::{CallEnd, GroupId, NodeId, PersistRequest, SnapshotMarker, Token};
 use crate::measures::Limit;
 use crate::port::Completion;
 use crate::storage::snapshot::SnapshotName;
-use crate::transport::client::messages::Problem;
+use crate::transport::client::messages::ReadFailure;
 use crate::transport::{Rejected, Source};
 
 /// An action for the environment. Actions are carried out in order, and the process may end between any two.
 #[derive(Debug)]
 pub enum Output {
     /// Make this durable after all earlier tasks, then call [`Node::handle_durable`](super::Node::handle_durable).
-    Write(Task),
+    Write(WriteTask),
     /// Send this packet. Packets to one peer keep their order. If there is no connection, call
     /// [`Node::handle_unsent`](super::Node::handle_unsent).
     Send {
@@ -33,14 +34,14 @@ pub enum Output {
         /// The Raft message that belongs to it.
         message: Box<Message>,
     },
-    /// Hand this to the application of the group.
+    /// Pass this completion to the application of the group.
     Deliver(GroupId, Completion),
-    /// Ask the application for a snapshot of its state after everything that it has been handed so far.
+    /// Ask the application for a snapshot of its state after all entries that were delivered to it so far.
     Capture {
         /// The snapshot's group.
         group: GroupId,
         /// The last entry in the snapshot, and the engine's state there.
-        marker: Marker,
+        marker: SnapshotMarker,
     },
     /// Replace the state of the group's application by this snapshot.
     Restore(SnapshotName),
@@ -84,7 +85,7 @@ pub enum Output {
     /// Remove the files of all snapshots except these.
     RemoveSnapshots {
         /// The snapshots to keep.
-        but: Vec<SnapshotName>,
+        keep: Vec<SnapshotName>,
     },
     /// Dial this peer at this address too.
     LearnAddress {
@@ -97,24 +98,25 @@ pub enum Output {
     },
     /// Stop dialling this peer. Existing connections stay.
     StopDialling(NodeId),
-    /// Forget the guesses: configured addresses whose node is unknown, and at which the network has tried any peer.
+    /// Forget the guesses: configured addresses whose node is unknown, which the network therefore tries for every
+    /// peer.
     ClearGuesses,
     /// Close the connections to this peer.
-    HangUp(NodeId),
+    Disconnect(NodeId),
     /// The members have changed.
-    Members,
+    MembersChanged,
     /// This node requests these changes of the members by itself. The driver only logs them.
-    Changes(Vec<Change>),
+    LogAutoChanges(Vec<Change>),
 }
 
 /// Data to make durable.
 #[derive(Debug)]
-pub enum Task {
+pub enum WriteTask {
     /// A Ready of this group's engine.
-    Ready(GroupId, Persist),
+    Ready(GroupId, PersistRequest),
     /// A node record.
     NodeRecord {
-        /// The record's number, which comes back in [`Durable::node_record`].
+        /// The record's number, which comes back in [`DurableWrites::node_record`].
         number: u64,
         /// The record's key and value.
         record: (Vec<u8>, Vec<u8>),
@@ -126,7 +128,7 @@ pub enum Task {
 
 /// What has become durable since the last report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Durable {
+pub struct DurableWrites {
     /// The Readies of each group that had any.
     pub groups: BTreeMap<GroupId, DurableReadies>,
     /// The highest number of a node record.
@@ -138,22 +140,22 @@ pub struct Durable {
 /// Readies of one group that have become durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DurableReadies {
-    /// The highest number.
+    /// The highest number of a durable Ready.
     pub through: u64,
     /// The last snapshot that these writes have recorded in the log, if any (rule D1).
     pub snapshot: Option<SnapshotName>,
 }
 
-impl Durable {
+impl DurableWrites {
     /// Adds a task that becomes durable after all tasks added before.
-    pub fn add(&mut self, task: &Task) {
+    pub fn add(&mut self, task: &WriteTask) {
         match task {
-            Task::Ready(group, persist) => {
+            WriteTask::Ready(group, persist) => {
                 let readies = DurableReadies { through: persist.number, snapshot: persist.snapshot };
                 self.groups.entry(*group).or_default().merge(readies);
             }
-            Task::NodeRecord { number, .. } => self.node_record = Some(*number),
-            Task::RemoveGroup(group) => self.removed.push(*group),
+            WriteTask::NodeRecord { number, .. } => self.node_record = Some(*number),
+            WriteTask::RemoveGroup(group) => self.removed.push(*group),
         }
     }
 
@@ -234,7 +236,7 @@ pub enum ToClient {
     },
     Failed {
         call: u64,
-        problem: Problem,
+        problem: ReadFailure,
         reason: String,
     },
     Applied(u64),
@@ -243,27 +245,27 @@ pub enum ToClient {
         leader: NodeId,
     },
     NoGroup {
-        problem: Problem,
+        problem: ReadFailure,
         reason: String,
         /// The members that have the group.
         hosts: Vec<NodeId>,
     },
 }
 
-/// What a node asks its network.
+/// A node's read-only view of its connections.
 pub trait Routes {
     /// Whether this node is connected to `peer`.
     fn is_connected(&self, peer: NodeId) -> bool;
     /// All peers to which this node is connected.
-    fn all_connected(&self) -> Vec<NodeId>;
+    fn connected_peers(&self) -> Vec<NodeId>;
     /// The address of `peer`, if it is known.
     fn address_of(&self, peer: NodeId) -> Option<String>;
     /// The address at which this node has last reached `peer` by dialling.
-    fn dialled_at(&self, peer: NodeId) -> Option<String>;
-    /// Why this node has no connection to `peer` that it dialled itself: one sentence.
-    fn trouble(&self, peer: NodeId) -> Option<String>;
+    fn last_dialled_address(&self, peer: NodeId) -> Option<String>;
+    /// Why this node has no outbound connection to `peer`, in one sentence.
+    fn dial_error(&self, peer: NodeId) -> Option<String>;
     /// The address at which this node listens.
-    fn listens_at(&self) -> String;
+    fn listen_address(&self) -> String;
     /// Whether the certificate of the client on this connection allows changes.
     fn client_may_write(&self, connection: u64) -> bool;
 }

@@ -2,8 +2,8 @@
 //! copy: such a directory lacks data that the peer has already relied on (rule S2).
 //!
 //! A node's messages rely only on durable data, so its disk must hold at least what its messages have claimed. A peer
-//! that starts again states in its handshake what its disk holds ([`DurableState`]). A node that remembers more than
-//! that refuses it.
+//! that starts again states in its handshake what its disk holds (`DurableState`). If that is less than the peer has
+//! claimed before, the node refuses the peer.
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -51,8 +51,9 @@ impl PeerRecord {
             );
             return Err(Refusal::new(RefusalCode::Boot, reason));
         }
-        let ago = usize::try_from(boot - self.boot).unwrap_or(usize::MAX);
-        if ago > 0 && hello.earlier.get(ago - 1).is_some_and(|earlier| *earlier != self.nonce) {
+        let starts_since = usize::try_from(boot - self.boot).unwrap_or(usize::MAX);
+        if starts_since > 0 && hello.earlier_nonces.get(starts_since - 1).is_some_and(|earlier| *earlier != self.nonce)
+        {
             let reason = format!(
                 "node {from} comes with boot {boot}, but its boot {} is not the one that this node has seen: its data \
                  directory was rolled back or copied; let a new node take its place",
@@ -60,7 +61,7 @@ impl PeerRecord {
             );
             return Err(Refusal::new(RefusalCode::Forgotten, reason));
         }
-        if ago == 0 && nonce != self.nonce {
+        if starts_since == 0 && nonce != self.nonce {
             let reason = format!(
                 "node {from} comes with boot {boot}, and another start of that number was seen: an earlier copy of its data \
                  directory was put back, or two processes run as node {from}, from copies of one data directory; stop it, \
@@ -68,20 +69,20 @@ impl PeerRecord {
             );
             return Err(Refusal::new(RefusalCode::Boot, reason));
         }
-        if ago == 0 {
+        if starts_since == 0 {
             return Ok(());
         }
-        self.check_held(me, hello).and_then(|()| self.check_log(ago, hello)).map_err(|forgotten| {
+        self.check_durable_state(me, hello).and_then(|()| self.check_log(starts_since, hello)).map_err(|lost_data| {
             let reason = format!(
-                "node {from} starts without what it had on its disk before ({forgotten}): its data directory was rolled \
+                "node {from} starts without what it had on its disk before ({lost_data}): its data directory was rolled \
                  back, or copied while it ran; let a new node take its place"
             );
             Refusal::new(RefusalCode::Forgotten, reason)
         })
     }
 
-    fn check_held(&self, me: NodeId, hello: &Hello) -> Result<(), String> {
-        let held = hello.held;
+    fn check_durable_state(&self, me: NodeId, hello: &Hello) -> Result<(), String> {
+        let held = hello.durable_state;
         if held.term < self.term {
             return Err(format!("it was in term {}, and its log knows of term {}", self.term, held.term));
         }
@@ -97,8 +98,8 @@ impl PeerRecord {
     /// Checks that the peer's log, which all groups share, still had the remembered batch at the first start after the
     /// remembered one. Later starts prove nothing: each writes to the log, so an older copy would soon reach that batch
     /// number too.
-    fn check_log(&self, ago: usize, hello: &Hello) -> Result<(), String> {
-        match hello.found_batches.get(ago - 1) {
+    fn check_log(&self, starts_since: usize, hello: &Hello) -> Result<(), String> {
+        match hello.found_batches.get(starts_since - 1) {
             Some(found) if *found < self.batch => {
                 Err(format!("it had written batch {} of its log, which ended at batch {found} then", self.batch))
             }
@@ -112,9 +113,9 @@ impl PeerRecord {
         if hello.identity != self.identity {
             *self = Self { identity: hello.identity, ..Self::default() };
         }
-        let is_news = (hello.boot, hello.nonce) != (self.boot, self.nonce);
+        let is_new = (hello.boot, hello.nonce) != (self.boot, self.nonce);
         (self.boot, self.nonce) = (hello.boot, hello.nonce);
-        is_news
+        is_new
     }
 
     /// Remembers what a message of the peer claims. Returns whether that is new.
@@ -128,17 +129,17 @@ impl PeerRecord {
     }
 
     /// Remembers that the peer holds everything committed up to `index`. Returns whether that is new.
-    pub fn acknowledged(&mut self, index: u64) -> bool {
-        let is_news = index > self.index;
+    pub fn note_acknowledged(&mut self, index: u64) -> bool {
+        let is_new = index > self.index;
         self.index = self.index.max(index);
-        is_news
+        is_new
     }
 
     /// Remembers that the peer holds its log up to this batch. Returns whether that is new.
-    pub fn holds_batch(&mut self, batch: u64) -> bool {
-        let is_news = batch > self.batch;
+    pub fn note_durable_batch(&mut self, batch: u64) -> bool {
+        let is_new = batch > self.batch;
         self.batch = self.batch.max(batch);
-        is_news
+        is_new
     }
 }
 
@@ -186,13 +187,13 @@ mod tests {
             identity: 20,
             boot,
             nonce,
-            earlier: Vec::new(),
+            earlier_nonces: Vec::new(),
             found_batches: Vec::new(),
             role: Role::Peer,
             advertise: String::new(),
             formation: Vec::new(),
-            held,
-            speaks_every_ms: 0,
+            durable_state: held,
+            keepalive_interval_ms: 0,
             max_entry_bytes: 0,
             serves_groups: false,
             process: None,
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn s2_a_later_start_without_what_the_peer_had_is_refused() {
+    fn s2_a_restarted_peer_that_lost_durable_state_is_refused() {
         let check =
             |held| peer_record().check(ME, &hello(6, 60, held)).map_err(|refusal| (refusal.code, refusal.reason));
         assert_eq!(check(held(7, ME, 100)), Ok(()));
@@ -237,30 +238,30 @@ mod tests {
             assert!(reason.contains("batch 900") && reason.contains("ended at batch 899"), "{reason}");
         }
         let mut peer_record = peer_record();
-        assert!(!peer_record.holds_batch(900) && peer_record.holds_batch(901));
+        assert!(!peer_record.note_durable_batch(900) && peer_record.note_durable_batch(901));
         assert_eq!(peer_record.batch, 901);
     }
 
     #[test]
     fn s2_a_copy_from_before_a_start_that_was_seen_is_refused_however_often_it_was_started_since() {
-        let after = |earlier: &[u64]| Hello { earlier: earlier.to_vec(), ..hello(8, 80, held(9, 0, 300)) };
+        let after = |earlier: &[u64]| Hello { earlier_nonces: earlier.to_vec(), ..hello(8, 80, held(9, 0, 300)) };
         let check = |earlier: &[u64]| {
             peer_record().check(ME, &after(earlier)).map_err(|refusal| (refusal.code, refusal.reason))
         };
         assert_eq!(check(&[70, 60, 50, 40]), Ok(()));
-        assert_eq!(check(&[70, 60]), Ok(()), "it does not know any more");
+        assert_eq!(check(&[70, 60]), Ok(()), "the peer no longer has that nonce");
         let (code, reason) = check(&[71, 61, 51, 40]).unwrap_err();
         assert_eq!(code, RefusalCode::Forgotten);
         assert!(reason.contains("boot 8") && reason.contains("boot 5") && reason.contains("rolled back"), "{reason}");
     }
 
     #[test]
-    fn a_start_that_goes_on_may_hold_less_than_what_it_has_acknowledged_since() {
-        assert_eq!(peer_record().check(ME, &hello(5, 50, held(1, 0, 1))), Ok(()), "it reports its beginning");
+    fn a_peer_that_reconnects_without_a_restart_may_report_less_than_it_has_acknowledged() {
+        assert_eq!(peer_record().check(ME, &hello(5, 50, held(1, 0, 1))), Ok(()), "it reports the state at its start");
     }
 
     #[test]
-    fn m1_a_directory_that_was_replaced_before_the_cluster_was_formed_starts_anew() {
+    fn m1_a_directory_that_was_replaced_before_the_cluster_was_formed_gets_a_new_record() {
         let replaced = Hello { identity: 21, ..hello(1, 11, held(1, 0, 1)) };
         let mut peer_record = peer_record();
         assert_eq!(peer_record.check(ME, &replaced), Ok(()));
@@ -291,7 +292,7 @@ mod tests {
         assert!(peer_record.note_claim(DiskClaim { term: 8, is_vote: false }));
         assert_eq!((peer_record.term, peer_record.voted_term), (8, 7));
         assert!(peer_record.note_claim(DiskClaim { term: 8, is_vote: true }));
-        assert!(!peer_record.acknowledged(100) && peer_record.acknowledged(101));
+        assert!(!peer_record.note_acknowledged(100) && peer_record.note_acknowledged(101));
         assert_eq!((peer_record.voted_term, peer_record.index), (8, 101));
     }
 }

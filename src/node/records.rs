@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Node, Output, Packet, Routes, Task};
-use crate::engine::formation::{FormationStage, Mismatch, Report};
+use super::{Node, Output, Packet, Routes, WriteTask};
+use crate::engine::formation::{ClusterMismatch, FormationReport, FormationStage};
 use crate::engine::NodeId;
 use crate::ids::WHOLE_LOG;
 use crate::mutants::{self, Mutant};
@@ -14,30 +14,30 @@ use crate::transport::Source;
 
 /// How often a node reports its stage of forming the cluster to its peers until it is formed. A report can be lost with
 /// its connection.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the node warns that the cluster is not formed yet, or has no leader.
-const WARN_EVERY: Duration = Duration::from_secs(10);
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the peers' terms, votes and acknowledged indexes are written. New starts of peers are written at once.
-const RECORD_EVERY: Duration = Duration::from_secs(10);
+const WRITE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The records that are being written, and the times of the last write, report and warning.
 #[derive(Default)]
 pub(super) struct Records {
     /// Stages of forming the cluster that are being written, by record number.
     stages: BTreeMap<u64, FormationStage>,
-    written: Duration,
-    reported: Duration,
-    warned: Duration,
-    /// The index up to which this node's disk holds everything committed, as the peers were last informed.
+    written_at: Duration,
+    reported_at: Duration,
+    warned_at: Duration,
+    /// The index last reported to the peers: this node's disk holds everything committed up to it.
     reported_durable: u64,
-    /// The last durable batch of the log with data of a group, and the one that the peers were last informed of.
+    /// The last durable batch of the log with data of a group, and the last batch that was reported to the peers.
     durable_batch: u64,
     reported_batch: u64,
 }
 
 impl Records {
     pub(super) fn new(now: Duration) -> Self {
-        Self { written: now, reported: now, warned: now, ..Self::default() }
+        Self { written_at: now, reported_at: now, warned_at: now, ..Self::default() }
     }
 }
 
@@ -46,33 +46,33 @@ impl Node {
     pub(super) fn store_stage(&mut self, stage: Option<FormationStage>) {
         // Only one stage is written at a time: while one set of the founders' identities is being written, no other set
         // is considered (rule M1). A stage that is dropped here is not lost: once the write is durable,
-        // `Formation::stored` derives the next stage from the peers' reports.
+        // `Formation::handle_stage_stored` derives the next stage from the peers' reports.
         let Some(stage) = stage.filter(|_| self.records.stages.is_empty()) else { return };
         let (number, record) = {
             let mut members = self.members.borrow_mut();
             members.record.stage = stage.clone();
             members.next_record()
         };
-        self.put(Output::Write(Task::NodeRecord { number, record }));
+        self.push_output(Output::Write(WriteTask::NodeRecord { number, record }));
         self.records.stages.insert(number, stage);
     }
 
-    pub(super) fn record_stored(&mut self, number: u64) {
-        self.members.borrow_mut().stored(number);
+    pub(super) fn handle_record_durable(&mut self, number: u64) {
+        self.members.borrow_mut().set_record_durable(number);
         let later = self.records.stages.split_off(&(number + 1));
         for (_, stage) in std::mem::replace(&mut self.records.stages, later) {
-            self.stage_stored(stage);
+            self.handle_stage_durable(stage);
         }
     }
 
-    fn stage_stored(&mut self, stage: FormationStage) {
+    fn handle_stage_durable(&mut self, stage: FormationStage) {
         let founders = match &stage {
             FormationStage::Formed(founders) => Some(founders.clone()),
             FormationStage::Unformed | FormationStage::Prepared(_) => None,
         };
-        let next = self.members.borrow_mut().formation.stored(stage);
-        self.reporting.has_news = true;
-        self.report_formation(self.others());
+        let next = self.members.borrow_mut().formation.handle_stage_stored(stage);
+        self.reporting.is_status_changed = true;
+        self.report_formation(self.other_members());
         if let Some(founders) = founders {
             self.replica.engine.handle_formed(&founders);
             tracing::info!(node = self.id, "the cluster {:?} is formed", self.settings.cluster);
@@ -82,23 +82,23 @@ impl Node {
 
     /// Handles a peer's report: its stage of forming the cluster, and the members that it knows.
     pub(super) fn handle_report(&mut self, peer: NodeId, report: &[u8]) {
-        let Some(report) = Report::decode(report) else { return };
+        let Some(report) = FormationReport::decode(report) else { return };
         let outcome = self.members.borrow_mut().formation.handle_report(peer, report.clone());
         match outcome {
             Ok(next) => {
                 self.store_stage(next);
-                let news = self.members.borrow_mut().learn_addresses(&report);
-                for (peer, address) in news {
-                    self.put(Output::LearnAddress { peer, source: Source::Reported, address });
+                let new_addresses = self.members.borrow_mut().learn_addresses(&report);
+                for (peer, address) in new_addresses {
+                    self.push_output(Output::LearnAddress { peer, source: Source::Reported, address });
                 }
             }
             Err(mismatch) => {
-                self.members.borrow_mut().note(&mismatch);
+                self.members.borrow_mut().note_mismatch(&mismatch);
                 match mismatch {
                     // This node no longer belongs to the cluster. It stops for that reason, and logs it then.
-                    Mismatch::Removed(id) | Mismatch::Superseded(id) if id == self.id => {}
+                    ClusterMismatch::Removed(id) | ClusterMismatch::Superseded(id) if id == self.id => {}
                     // The peer was removed. It learns of that too, and disconnects.
-                    Mismatch::Removed(id) if id == peer => tracing::debug!(node = self.id, peer, "{mismatch}"),
+                    ClusterMismatch::Removed(id) if id == peer => tracing::debug!(node = self.id, peer, "{mismatch}"),
                     mismatch if self.may_log(("mismatch", peer, mismatch.to_string())) => {
                         tracing::error!(
                             node = self.id,
@@ -113,27 +113,28 @@ impl Node {
     }
 
     pub(super) fn tick_formation(&mut self, routes: &dyn Routes) {
-        let now = self.now.up;
-        if now.saturating_sub(self.records.reported) > REPORT_EVERY {
-            self.records.reported = now;
-            for peer in self.others() {
+        let now = self.now.uptime;
+        if now.saturating_sub(self.records.reported_at) > REPORT_INTERVAL {
+            self.records.reported_at = now;
+            for peer in self.other_members() {
                 self.send_reports(peer);
             }
         }
-        if now.saturating_sub(self.records.warned) > WARN_EVERY {
-            self.records.warned = now;
+        if now.saturating_sub(self.records.warned_at) > WARN_INTERVAL {
+            self.records.warned_at = now;
             tracing::warn!(node = self.id, "{}", self.why_not_formed(routes));
         }
     }
 
-    /// Warns if there has been no leader for some time, as without a majority.
-    pub(super) fn tick_leader(&mut self, routes: &dyn Routes) {
-        let now = self.now.up;
+    /// Warns if there has been no leader for some time, for example because there is no majority.
+    pub(super) fn warn_if_leaderless(&mut self, routes: &dyn Routes) {
+        let now = self.now.uptime;
         if self.replica.engine.leader().0.is_some() {
-            self.records.warned = now;
-        } else if now.saturating_sub(self.records.warned) > WARN_EVERY {
-            self.records.warned = now;
-            let missing = self.not_connected(routes).unwrap_or_else(|| "connected to all members".into());
+            self.records.warned_at = now;
+        } else if now.saturating_sub(self.records.warned_at) > WARN_INTERVAL {
+            self.records.warned_at = now;
+            let missing =
+                self.describe_disconnected_members(routes).unwrap_or_else(|| "connected to all members".into());
             tracing::warn!(node = self.id, "no leader, so nothing can be committed; {missing}");
         }
     }
@@ -147,7 +148,7 @@ impl Node {
         if self.records.reported_batch > 0 {
             self.send(peer, Packet::Durable(WHOLE_LOG, self.records.reported_batch));
         }
-        if let Some(load) = self.groups.balance.reported() {
+        if let Some(load) = self.groups.balance.reported_load() {
             self.send(peer, Packet::Load(load));
         }
     }
@@ -159,16 +160,16 @@ impl Node {
     }
 
     /// Writes the node record: at once if a peer's handshake waits for it, otherwise at intervals.
-    pub(super) fn record_when_due(&mut self, has_ticked: bool) {
+    pub(super) fn write_record_if_due(&mut self, has_ticked: bool) {
         if has_ticked {
             self.note_acknowledged();
             self.report_durable();
         }
-        let is_late = self.now.up.saturating_sub(self.records.written) > RECORD_EVERY;
-        match is_late {
-            true => self.record_if(Members::is_changed),
+        let is_interval_over = self.now.uptime.saturating_sub(self.records.written_at) > WRITE_INTERVAL;
+        match is_interval_over {
+            true => self.write_record_if(Members::is_changed),
             false if mutants::on(Mutant::RecordOnlyWhenLate) => {}
-            false => self.record_if(Members::is_due),
+            false => self.write_record_if(Members::is_write_due),
         }
     }
 
@@ -178,7 +179,7 @@ impl Node {
         let mut members = self.members.borrow_mut();
         for (peer, progress) in status.peers {
             if let Some(progress) = progress {
-                members.note_peer(peer, |peer| peer.acknowledged(progress.matched.min(status.commit)));
+                members.update_peer_record(peer, |peer| peer.note_acknowledged(progress.matched.min(status.commit)));
             }
         }
     }
@@ -188,13 +189,13 @@ impl Node {
     pub(super) fn report_durable(&mut self) {
         let index = self.replica.engine.durable_index();
         if index > std::mem::replace(&mut self.records.reported_durable, index) {
-            for peer in self.others() {
+            for peer in self.other_members() {
                 self.send(peer, Packet::Durable(self.replica.group, index));
             }
         }
         let batch = self.records.durable_batch;
         if batch > std::mem::replace(&mut self.records.reported_batch, batch) {
-            for peer in self.others() {
+            for peer in self.other_members() {
                 self.send(peer, Packet::Durable(WHOLE_LOG, batch));
             }
         }
@@ -206,12 +207,12 @@ impl Node {
     }
 
     /// Writes all that is known about the peers, when the node ends properly.
-    pub fn record_at_end(&mut self) {
+    pub fn write_final_record(&mut self) {
         self.note_acknowledged();
-        self.record_if(Members::is_changed);
+        self.write_record_if(Members::is_changed);
     }
 
-    fn record_if(&mut self, is_needed: impl FnOnce(&Members) -> bool) {
+    fn write_record_if(&mut self, is_needed: impl FnOnce(&Members) -> bool) {
         let (number, record) = {
             let mut members = self.members.borrow_mut();
             if !is_needed(&members) {
@@ -219,7 +220,7 @@ impl Node {
             }
             members.next_record()
         };
-        self.records.written = self.now.up;
-        self.put(Output::Write(Task::NodeRecord { number, record }));
+        self.records.written_at = self.now.uptime;
+        self.push_output(Output::Write(WriteTask::NodeRecord { number, record }));
     }
 }

@@ -3,25 +3,25 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::{Output, Packet, Task, Tuning};
+use super::{Output, Packet, Tuning, WriteTask};
 use crate::engine::{
-    AppliedBatch, CallEnd, Effect, Engine, Failure, Fault, GroupId, HandOut, Reader, Rejection, Token,
+    ApplicationStep, AppliedBatch, CallEnd, Effect, Engine, Failure, Fault, GroupId, Reader, Rejection, Token,
 };
 use crate::port::results::Results;
 use crate::port::{Completion, Proposal, Request, SnapshotCounts};
 use crate::transport::admin::messages::LockList;
 use crate::transport::Rejected;
 
-/// The most bytes of entries that the application is handed in one round.
+/// The most bytes of entries that are delivered to the application in one round.
 const APPLY_BYTES_PER_ROUND: usize = 1 << 20;
 
-/// How much the application may be handed.
+/// Limits on the entries that are delivered to the application.
 #[derive(Clone, Copy)]
-pub(super) struct Room {
-    /// The application is handed no more entries once this many bytes wait for it.
-    pub most: usize,
+pub(super) struct DeliveryLimits {
+    /// No more entries are delivered once this many bytes wait for the application.
+    pub queue_bytes_max: usize,
     /// The size of one batch, in bytes.
-    pub batch: usize,
+    pub batch_bytes: usize,
 }
 
 /// The most holders in one list of locks.
@@ -35,10 +35,10 @@ pub struct Replica {
     pub engine: Engine,
     /// The size of one batch of entries for the application, in bytes.
     apply_bytes: usize,
-    /// The index up to which the application has been handed everything.
-    handed_through: u64,
-    /// Proposals that were applied, but whose results are gone. The calls end once the application has been handed
-    /// their effects, or at their deadlines.
+    /// The index up to which all entries were delivered to the application.
+    delivered_through: u64,
+    /// Proposals that were applied, but whose results are gone, for example because an installed snapshot contains
+    /// them. The calls end once the application has received their effects, or at their deadlines.
     overtaken: Vec<Overtaken>,
     /// Whether the round was cut short, and has left entries for the next one.
     pub(super) has_more: bool,
@@ -64,7 +64,7 @@ impl Replica {
             group: engine.group(),
             engine,
             apply_bytes,
-            handed_through: 0,
+            delivered_through: 0,
             overtaken: Vec::new(),
             has_more: false,
             application_applied: 0,
@@ -74,55 +74,58 @@ impl Replica {
     }
 
     /// The limits for an application that shares them with no other group.
-    pub(super) fn room(&self, tuning: &Tuning) -> Room {
-        Room { most: tuning.max_unapplied_bytes, batch: self.apply_bytes }
+    pub(super) fn delivery_limits(&self, tuning: &Tuning) -> DeliveryLimits {
+        DeliveryLimits { queue_bytes_max: tuning.max_unapplied_bytes, batch_bytes: self.apply_bytes }
     }
 
-    /// See [`Node::hand_out`](super::Node::hand_out). Returns how many bytes wait for the application now.
-    pub(super) fn hand_out(
+    /// See [`Node::deliver_entries`](super::Node::deliver_entries). Returns how many bytes wait for the application
+    /// now.
+    pub(super) fn deliver_entries(
         &mut self,
         queued: usize,
-        room: Room,
+        room: DeliveryLimits,
         outputs: &mut VecDeque<Output>,
     ) -> Result<usize, Fault> {
         let mut unapplied = queued;
         self.has_more = self.engine.has_more();
-        while unapplied < room.most {
+        while unapplied < room.queue_bytes_max {
             // Entries may have to be read from the log, which takes time. Messages to peers must not wait for that.
             if unapplied - queued > APPLY_BYTES_PER_ROUND {
                 self.has_more = true;
                 break;
             }
-            match self.engine.hand_out(room.batch)? {
+            match self.engine.next_application_step(room.batch_bytes)? {
                 None => break,
-                Some(HandOut::Apply(AppliedBatch { entries, through, bytes })) => {
+                Some(ApplicationStep::Apply(AppliedBatch { entries, through, bytes })) => {
                     unapplied += bytes;
-                    self.handed_through = through;
+                    self.delivered_through = through;
                     outputs.push_back(Output::Deliver(self.group, Completion::Apply { entries, through, bytes }));
                 }
-                Some(HandOut::Capture(marker)) => outputs.push_back(Output::Capture { group: self.group, marker }),
-                Some(HandOut::Restore(name)) => {
-                    self.handed_through = name.index;
+                Some(ApplicationStep::Capture(marker)) => {
+                    outputs.push_back(Output::Capture { group: self.group, marker })
+                }
+                Some(ApplicationStep::Restore(name)) => {
+                    self.delivered_through = name.index;
                     outputs.push_back(Output::Restore(name));
                 }
             }
         }
-        let through = self.handed_through;
+        let through = self.delivered_through;
         self.answer_overtaken(|it| it.index <= through, outputs);
         Ok(unapplied)
     }
 
     /// The application has applied everything through `index`. Call this before handling the requests that it sent
     /// since, because they may depend on it.
-    pub(super) fn application_applied(&mut self, index: u64) {
+    pub(super) fn set_application_applied(&mut self, index: u64) {
         self.application_applied = index;
         self.engine.handle_application_applied(index);
     }
 
-    /// A new application takes the place of the last one, and is handed the whole state again.
+    /// A new application takes the place of the last one, and receives the whole state again.
     pub(super) fn restart_application(&mut self) {
         self.engine.restart_application();
-        (self.application_applied, self.handed_through) = (0, 0);
+        (self.application_applied, self.delivered_through) = (0, 0);
     }
 
     /// Removes the results of clients whose sessions have ended.
@@ -132,10 +135,10 @@ impl Replica {
 
     /// Returns the locks and their holders, as of this node's applied index: at most `most` holders, and only those of
     /// the lock `name` unless that is empty.
-    pub fn locks_for_people(&self, most: u64, name: &str) -> LockList {
+    pub fn list_locks(&self, most: u64, name: &str) -> LockList {
         // A longer list would not fit into one answer.
         let most = usize::try_from(most).unwrap_or(usize::MAX).min(LISTED_HOLDERS_MAX);
-        let held = self.engine.coordination().held(most, Some(name).filter(|name| !name.is_empty()));
+        let held = self.engine.coordination().list_held(most, Some(name).filter(|name| !name.is_empty()));
         LockList::new(held, most, self.engine.status().timestamp_ns)
     }
 
@@ -148,7 +151,7 @@ impl Replica {
     ///
     /// # Errors
     /// The log cannot be read.
-    pub(super) fn request(&mut self, request: Request, outputs: &mut VecDeque<Output>) -> Result<(), Fault> {
+    pub(super) fn handle_request(&mut self, request: Request, outputs: &mut VecDeque<Output>) -> Result<(), Fault> {
         let mut deliver = |completion| outputs.push_back(Output::Deliver(self.group, completion));
         match request {
             Request::ReadBarrier { token, deadline_ns } => {
@@ -168,7 +171,7 @@ impl Replica {
             Request::WatchHolders { token, name, seen } => self.engine.handle_holders_watch(token, name, seen),
             Request::Locks { token, most, name } => {
                 let (held, now_ns) =
-                    (self.engine.coordination().held(most, name.as_deref()), self.engine.status().timestamp_ns);
+                    (self.engine.coordination().list_held(most, name.as_deref()), self.engine.status().timestamp_ns);
                 deliver(Completion::Locks { token, held, now_ns });
             }
             Request::Query { token, .. } => {
@@ -181,31 +184,31 @@ impl Replica {
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }
             // `Node` handles answers to clients, and the end of the application. The driver handles `OpenGroup` and
-            // `Differs`, since it keeps the applications' queues and the status. Only clients need `Follow`: a node
-            // always has its own application's applied index.
+            // `ReportDifference`, since it keeps the applications' queues and the status. Only clients need `Follow`: a
+            // node always has its own application's applied index.
             Request::ApplicationAnswers(_)
             | Request::OfferGroups { .. }
             | Request::Client(_)
             | Request::Close { .. }
             | Request::OpenGroup { .. }
-            | Request::Differs { .. }
+            | Request::ReportDifference { .. }
             | Request::KeepSession
             | Request::Follow => {}
             #[cfg(test)]
-            Request::Unguarded(message) => self.engine.step_unguarded(*message),
+            Request::Unguarded(message) => self.engine.step_unchecked(*message),
         }
         Ok(())
     }
 
     /// Carries out an effect of the engine, except for the parts that `Node` handles.
-    pub(super) fn run(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
+    pub(super) fn run_effect(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
         let group = self.group;
         let completion = match effect {
             Effect::Send(message) => {
                 let to = message.to;
                 return outputs.push_back(Output::Send { to, packet: Packet::Raft(group, message) });
             }
-            Effect::Persist(persist) => return outputs.push_back(Output::Write(Task::Ready(group, persist))),
+            Effect::Persist(persist) => return outputs.push_back(Output::Write(WriteTask::Ready(group, persist))),
             Effect::SendSnapshot { name, message } => {
                 return outputs.push_back(Output::SendSnapshot { name, message });
             }
@@ -219,7 +222,7 @@ impl Replica {
                 let rejected = Rejected { boot, numbers, leader, term, reason, advice };
                 return outputs.push_back(Output::Send { to, packet: Packet::Reject(group, rejected) });
             }
-            Effect::Overtaken { token, index, deadline_ns } => {
+            Effect::AppliedWithoutResult { token, index, deadline_ns } => {
                 return self.overtaken.push(Overtaken { token, index, deadline_ns });
             }
             // These effects matter only in the first group, where `Node` handles them.
@@ -230,13 +233,14 @@ impl Replica {
         outputs.push_back(Output::Deliver(group, completion));
     }
 
-    /// Ends the calls whose deadlines have passed, although the application has not been handed their effects yet.
-    pub(super) fn answer_late(&mut self, now_ns: u64, outputs: &mut VecDeque<Output>) {
+    /// Ends the calls in `overtaken` whose deadlines have passed, although the application has not received their
+    /// effects yet.
+    pub(super) fn answer_expired_overtaken(&mut self, now_ns: u64, outputs: &mut VecDeque<Output>) {
         self.answer_overtaken(|it| it.deadline_ns <= now_ns, outputs);
     }
 
     /// Ends all calls in `overtaken`, because the node ends.
-    pub(super) fn answer_all(&mut self, outputs: &mut VecDeque<Output>) {
+    pub(super) fn answer_all_overtaken(&mut self, outputs: &mut VecDeque<Output>) {
         self.answer_overtaken(|_| true, outputs);
     }
 

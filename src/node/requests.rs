@@ -5,13 +5,13 @@ use std::time::Duration;
 use super::{Node, Output, Routes};
 use crate::engine::membership::Change;
 use crate::engine::Fault;
-use crate::port::{hand_over_ns, Proposal, Request};
+use crate::port::{transfer_timeout_ns, Proposal, Request};
 
 impl Node {
     /// The application has applied everything through `index`. Call this before handling the requests that it sent
     /// since, because they may depend on it.
     pub fn handle_application_applied(&mut self, index: u64) {
-        self.replica.application_applied(index);
+        self.replica.set_application_applied(index);
     }
 
     /// Handles a proposal of the application.
@@ -27,31 +27,31 @@ impl Node {
         match request {
             Request::Change { token, changes, is_guarded, deadline_ns } => {
                 if changes == [Change::Remove(self.id)] {
-                    self.changes.removing.insert(token);
+                    self.changes.self_removals.insert(token);
                 }
                 self.change_members(token, &changes, is_guarded, deadline_ns.unwrap_or(u64::MAX), routes);
             }
             Request::Close { drain } => self.handle_close(drain),
             Request::ApplicationAnswers(answers) => {
-                self.watch_clients(self.replica.group, routes, |clients, context| {
-                    clients.take_answers(context, answers)
+                self.with_clients_no_wake(self.replica.group, routes, |clients, context| {
+                    clients.handle_application_answers(context, answers)
                 });
             }
             Request::OfferGroups { kind, replicas } => self.offer_groups(kind, replicas),
-            request => self.replica.request(request, &mut self.outputs)?,
+            request => self.replica.handle_request(request, &mut self.outputs)?,
         }
         Ok(())
     }
 
     fn handle_close(&mut self, drain: Duration) {
-        self.put(Output::RedirectClients);
+        self.push_output(Output::RedirectClients);
         // A leader that must close at once has no time to transfer its leadership.
-        if let Some(share_ns) = hand_over_ns(drain) {
-            let until_ns = self.now.clock.boottime_ns.saturating_add(share_ns);
-            self.replica.engine.handle_leaving(until_ns);
-            self.groups.leave(until_ns);
+        if let Some(transfer_timeout_ns) = transfer_timeout_ns(drain) {
+            let until_ns = self.now.clock.boottime_ns.saturating_add(transfer_timeout_ns);
+            self.replica.engine.prepare_to_close(until_ns);
+            self.groups.transfer_leaderships(until_ns);
         }
-        let until = self.now.up.saturating_add(drain);
+        let until = self.now.uptime.saturating_add(drain);
         self.closing.begin(until);
     }
 }

@@ -2,14 +2,14 @@
 
 use std::ops::ControlFlow;
 
-use super::{Moment, Node, Routes};
+use super::{ClockReading, Node, Routes};
 use crate::engine::{Fault, GroupId};
-use crate::port::Ended;
+use crate::port::Exclusion;
 
 /// The environment that runs a node: the driver, or the simulator. Only [`round`] decides the order of these steps.
 pub trait Environment {
     /// Why the node cannot continue.
-    type Stop: From<Fault> + From<Ended>;
+    type Stop: From<Fault> + From<Exclusion>;
 
     /// The node.
     fn node(&mut self) -> &mut Node;
@@ -18,7 +18,7 @@ pub trait Environment {
     fn with_routes<T>(&mut self, f: impl FnOnce(&mut Node, &dyn Routes) -> T) -> T;
 
     /// Reads the clocks.
-    fn now(&self) -> Moment;
+    fn now(&self) -> ClockReading;
 
     /// Called between two steps. The simulator may end the process here.
     fn between_steps(&mut self) -> Result<(), Self::Stop> {
@@ -35,10 +35,10 @@ pub trait Environment {
     fn pass_calls(&mut self) -> Result<(), Self::Stop>;
 
     /// The node's clock has ticked.
-    fn ticked(&mut self);
+    fn on_tick(&mut self);
 
     /// Carries out the node's outputs in order. Writes, packets and completions are only collected.
-    fn carry_out(&mut self) -> Result<(), Self::Stop>;
+    fn run_outputs(&mut self) -> Result<(), Self::Stop>;
 
     /// Begins to write what was collected for the disk, as one batch.
     fn write_batch(&mut self);
@@ -46,15 +46,15 @@ pub trait Environment {
     /// Sends what was collected for each connection.
     fn send_packets(&mut self);
 
-    /// The bytes of entries that wait for the application of a group; `None` if it can be handed nothing.
+    /// The bytes of entries that wait for the application of a group; `None` if no entries can be delivered to it.
     fn unapplied_bytes(&self, group: GroupId) -> Option<usize>;
 
     /// The sum of these bytes over all groups but the first one.
     fn unapplied_bytes_of_groups(&self) -> usize;
 
-    /// The application of a group besides the first one was handed entries. With `has_withheld`, it must wake the node
-    /// when it has applied them.
-    fn handed_out(&mut self, group: GroupId, has_withheld: bool);
+    /// Entries were delivered to the application of a group besides the first one. If `has_withheld`, more may be
+    /// waiting, so the application must wake the node when it has applied the delivered ones.
+    fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool);
 
     /// Sends the applications what was collected for them.
     fn send_completions(&mut self, has_ticked: bool);
@@ -77,9 +77,9 @@ pub fn round<E: Environment>(environment: &mut E) -> Result<ControlFlow<()>, E::
     let now = environment.now();
     let has_ticked = environment.with_routes(|node, routes| node.poll(now, routes))?;
     if has_ticked {
-        environment.ticked();
+        environment.on_tick();
     }
-    environment.carry_out()?;
+    environment.run_outputs()?;
     environment.between_steps()?;
     environment.write_batch();
     environment.between_steps()?;
@@ -87,28 +87,28 @@ pub fn round<E: Environment>(environment: &mut E) -> Result<ControlFlow<()>, E::
     environment.between_steps()?;
 
     // Last, because entries may have to be read from the log. The disk and the peers work meanwhile.
-    hand_out(environment)?;
-    environment.carry_out()?;
+    deliver_entries(environment)?;
+    environment.run_outputs()?;
     environment.send_completions(has_ticked);
 
     let node = environment.node();
-    match node.ended() {
+    match node.exclusion() {
         Some(ended) => Err(ended.into()),
         None if node.is_drained() => Ok(ControlFlow::Break(())),
         None => Ok(ControlFlow::Continue(())),
     }
 }
 
-/// Hands each application what its engine has applied, as far as there is room (rule C1).
-fn hand_out(environment: &mut impl Environment) -> Result<(), Fault> {
+/// Delivers to each application the entries that its engine has applied, as far as its queue has room (rule C1).
+fn deliver_entries(environment: &mut impl Environment) -> Result<(), Fault> {
     let first = environment.node().replica.group;
     let Some(queued) = environment.unapplied_bytes(first) else { return Ok(()) };
-    environment.node().hand_out(queued)?;
-    let mut of_all = environment.unapplied_bytes_of_groups();
-    for group in environment.node().polled_groups() {
+    environment.node().deliver_entries(queued)?;
+    let mut queued_total = environment.unapplied_bytes_of_groups();
+    for group in environment.node().take_polled_groups() {
         let Some(queued) = environment.unapplied_bytes(group) else { continue };
-        let had_room = environment.node().hand_out_of_group(group, queued, &mut of_all)?;
-        environment.handed_out(group, !had_room);
+        let had_room = environment.node().deliver_group_entries(group, queued, &mut queued_total)?;
+        environment.on_entries_delivered(group, !had_room);
     }
     Ok(())
 }

@@ -6,28 +6,28 @@ use std::time::Duration;
 use super::{Node, Output};
 
 /// The shortest time between two removals.
-const PAUSE: Duration = Duration::from_secs(1);
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct SnapshotFiles {
-    /// There can be files that no log names any more.
+    /// Whether there may be snapshot files that no log refers to any more.
     pub has_unused: bool,
     /// The time of the last removal.
     removed_at: Option<Duration>,
 }
 
 impl Node {
-    /// Removes the files of unused snapshots, at most once per [`PAUSE`]. Called when a snapshot has become unused, and
-    /// at each tick.
+    /// Removes the files of unused snapshots, at most once per [`REMOVAL_INTERVAL`]. Called when a snapshot has become
+    /// unused, and at each tick.
     pub(super) fn remove_unused_snapshots(&mut self) {
         let SnapshotFiles { has_unused, removed_at } = &mut self.snapshot_files;
-        let is_early = removed_at.is_some_and(|at| self.now.up.saturating_sub(at) < PAUSE);
+        let is_early = removed_at.is_some_and(|at| self.now.uptime.saturating_sub(at) < REMOVAL_INTERVAL);
         if !*has_unused || is_early {
             return;
         }
-        (*has_unused, *removed_at) = (false, Some(self.now.up));
+        (*has_unused, *removed_at) = (false, Some(self.now.uptime));
         let first = self.replica.engine.snapshots_in_use();
         let but = first.into_iter().chain(self.groups.snapshots_in_use()).collect();
-        self.put(Output::RemoveSnapshots { but });
+        self.push_output(Output::RemoveSnapshots { keep: but });
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Moment, Node, Routes};
+use super::{ClockReading, Node, Routes};
 use crate::mutants::{self, Mutant};
 
 /// The state of the engine's clock.
@@ -26,7 +26,7 @@ impl Ticks {
 /// When to wake a node if no event comes before: at the earlier of two times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NextWakeup {
-    /// A time on the clock of [`Moment::up`].
+    /// A time on the clock of [`ClockReading::uptime`].
     pub up: Duration,
     /// Nanoseconds of boottime; `u64::MAX` for never.
     pub boottime_ns: u64,
@@ -35,10 +35,10 @@ pub struct NextWakeup {
 impl Node {
     /// Begins a round. First counts the ticks that this node has slept through, because they were due before the events
     /// of this round arrived.
-    pub fn begin_round(&mut self, now: Moment) {
+    pub fn begin_round(&mut self, now: ClockReading) {
         self.now = now;
-        let (before, tick) = (self.ticks.count, self.settings.tuning.tick());
-        while self.ticks.idle > 0 && now.up >= self.ticks.next {
+        let (before, tick) = (self.ticks.count, self.settings.tuning.tick_interval());
+        while self.ticks.idle > 0 && now.uptime >= self.ticks.next {
             self.ticks.idle -= 1;
             self.ticks.next += tick;
             self.ticks.count += 1;
@@ -51,7 +51,7 @@ impl Node {
     /// Does the work that is due at each tick. It is done only once, even if the node has slept through several ticks.
     /// Returns whether the clock has ticked.
     pub(super) fn tick(&mut self, routes: &dyn Routes) -> bool {
-        let now = self.now.up;
+        let now = self.now.uptime;
         let is_due = now >= self.ticks.next;
         if !is_due && !self.ticks.has_slept {
             return false;
@@ -60,7 +60,7 @@ impl Node {
         if is_due {
             // If the process was paused, further ticks that it missed are not counted. So messages that arrived
             // meanwhile are handled before an election timeout can pass.
-            self.ticks.next = (self.ticks.next + self.settings.tuning.tick()).max(now);
+            self.ticks.next = (self.ticks.next + self.settings.tuning.tick_interval()).max(now);
             self.ticks.count += 1;
             if is_formed {
                 self.replica.engine.handle_tick();
@@ -70,7 +70,7 @@ impl Node {
         if is_formed {
             self.tick_members(routes);
             self.tick_groups(routes);
-            self.tick_leader(routes);
+            self.warn_if_leaderless(routes);
         } else {
             self.tick_formation(routes);
         }
@@ -94,15 +94,15 @@ impl Node {
         if mutants::on(Mutant::SleepThroughHeartbeats) && self.replica.engine.leader().0 == Some(self.id) {
             self.ticks.idle *= 32;
         }
-        let up = self.ticks.next + self.settings.tuning.tick() * self.ticks.idle;
+        let up = self.ticks.next + self.settings.tuning.tick_interval() * self.ticks.idle;
         NextWakeup { up, boottime_ns: self.replica.wakes_at_ns().min(self.groups.wakes_at_ns()) }
     }
 
     /// Returns how many ticks this node may sleep through: 0 while it closes, while its cluster is being formed, before
-    /// its peers know what its disk holds, or while it has files to remove.
+    /// its peers know what its disk holds, or while it has unused snapshot files to remove.
     pub fn idle_ticks(&self) -> u32 {
-        let has_files = self.snapshot_files.has_unused;
-        let is_settled = !self.closing.has_begun() && self.has_reported_durable() && !has_files;
+        let has_unused_files = self.snapshot_files.has_unused;
+        let is_settled = !self.closing.has_begun() && self.has_reported_durable() && !has_unused_files;
         let is_formed = self.members.borrow().formation.is_formed();
         if is_settled && is_formed {
             self.replica.engine.idle_ticks().min(self.groups.idle_ticks()) as u32

@@ -10,8 +10,8 @@ use crate::transport::client::messages::REQUESTS_SPARE_BYTES;
 /// How often a node sends something on each connection to a peer: twice in an election timeout, within these bounds. A
 /// connection is closed after a few intervals of silence. With a shorter interval, nodes under load would close working
 /// connections. With a longer one, a dead connection would be detected too late.
-const SPEAKS_EVERY_MIN: Duration = Duration::from_millis(500);
-const SPEAKS_EVERY_MAX: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_millis(500);
+const KEEPALIVE_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// The largest `max_entry_bytes` and `max_message_bytes` that Python's `Config` takes.
 const MESSAGE_BYTES_MAX: u64 = 64 << 20;
@@ -55,7 +55,7 @@ pub struct Tuning {
     /// Whether the node may listen on non-loopback addresses without encryption.
     pub insecure: bool,
     /// The files of this node's certificates; without them, connections are not encrypted.
-    pub tls: Option<transport::tls::Files>,
+    pub tls: Option<transport::tls::TlsFiles>,
     /// From where operators' tools may connect.
     pub admin_from: AdminFrom,
     /// After a member has been unreachable for this long, its replicas move to other members. This concerns only groups
@@ -79,14 +79,14 @@ impl Tuning {
     /// Ticks between two heartbeats. Election timeouts are measured in ticks.
     pub const HEARTBEAT_TICKS: u32 = 4;
 
-    /// Returns the limits of the network that follow from these. All messages that may be in flight to a peer fit into
-    /// a connection's backlog. The largest command and the largest message fit into a frame with room to spare. The
-    /// limit for frames is the same on all nodes: a follower must be able to receive what a leader with higher settings
-    /// has accepted.
-    pub fn network(&self) -> transport::NetworkOptions {
-        let frame_of = |largest: u64| (4 * largest as usize).saturating_add(16 << 20);
+    /// Derives the network's limits from these settings. All messages that may be in flight to a peer fit into a
+    /// connection's backlog. The largest command and the largest message fit into a frame with room to spare. The limit
+    /// for frames is the same on all nodes: a follower must be able to receive what a leader with higher settings has
+    /// accepted.
+    pub fn network_options(&self) -> transport::NetworkOptions {
+        let frame_bytes_for = |largest: u64| (4 * largest as usize).saturating_add(16 << 20);
         let largest = self.max_entry_bytes.max(self.max_message_bytes);
-        let frame_bytes_max = frame_of(largest.max(MESSAGE_BYTES_MAX));
+        let frame_bytes_max = frame_bytes_for(largest.max(MESSAGE_BYTES_MAX));
         let window = (self.max_message_bytes as usize).saturating_mul(self.max_inflight_messages);
         let backlog_bytes_max = (2 * window).saturating_add(FORWARDED_BYTES_MAX).saturating_add(frame_bytes_max);
         let snapshot_bytes_per_s = self.snapshot_rate;
@@ -96,11 +96,11 @@ impl Tuning {
             backlog_bytes_max,
             snapshot_bytes_per_s,
             client_frame_bytes_max,
-            client_backlog_bytes_max: 2 * frame_of(largest),
+            client_backlog_bytes_max: 2 * frame_bytes_for(largest),
             handshake_timeout: self.handshake_timeout,
-            sends_mark: self.release_locks_on_exit,
+            sends_process_mark: self.release_locks_on_exit,
             now: clock::now,
-            speaks_every: (self.election_timeout / 2).clamp(SPEAKS_EVERY_MIN, SPEAKS_EVERY_MAX),
+            keepalive_interval: (self.election_timeout / 2).clamp(KEEPALIVE_INTERVAL_MIN, KEEPALIVE_INTERVAL_MAX),
             client_connections_max: self.max_clients,
             client_connections_per_address_max: self.max_clients_per_address,
             ..Default::default()
@@ -109,7 +109,7 @@ impl Tuning {
 
     /// Reduces the sizes so that the log, with all that is written between two snapshots, fits into its share of a
     /// small volume. A `snapshot_bytes` of `u64::MAX` (never) is left unchanged.
-    pub fn fit(&mut self, share_bytes: u64) {
+    pub fn fit_to_disk(&mut self, share_bytes: u64) {
         self.log_bytes = self.log_bytes.min(share_bytes);
         if self.snapshot_bytes < u64::MAX {
             self.snapshot_bytes = self.snapshot_bytes.min(share_bytes);
@@ -124,13 +124,13 @@ impl Tuning {
     }
 
     /// The time between two ticks.
-    pub fn tick(&self) -> Duration {
+    pub fn tick_interval(&self) -> Duration {
         (self.heartbeat_interval / Self::HEARTBEAT_TICKS).max(Duration::from_millis(1))
     }
 
     /// The number of ticks in an election timeout.
     pub fn election_ticks(&self) -> usize {
-        let ticks = self.election_timeout.as_nanos() / self.tick().as_nanos().max(1);
+        let ticks = self.election_timeout.as_nanos() / self.tick_interval().as_nanos().max(1);
         usize::try_from(ticks).unwrap_or(usize::MAX / 4).max(Self::HEARTBEAT_TICKS as usize + 1)
     }
 }

@@ -16,7 +16,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Wake;
 use crate::engine::{GroupId, NodeId};
-use crate::storage::snapshot::{Form, Head, SnapshotFile, SnapshotStore, SnapshotWriter};
+use crate::storage::snapshot::{Head, SnapshotFile, SnapshotForm, SnapshotStore, SnapshotWriter};
 use crate::storage::StorageError;
 
 /// If the queue has this many bytes, the application must wait.
@@ -25,13 +25,13 @@ const QUEUE_BYTES_MAX: usize = 4 << 20;
 const QUEUE_BYTES_LOW: usize = QUEUE_BYTES_MAX / 2;
 /// The memory that a piece takes besides its bytes, so that the limit also works for many small pieces.
 const PIECE_OVERHEAD_BYTES: usize = 128;
-/// [`Form::Bytes`] is written in chunks of this size.
+/// [`SnapshotForm::Bytes`] is written in chunks of this size.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// The reason of captures that fail because the node ends.
 const NODE_ENDED: &str = "the node ended first";
 
-/// Immutable bytes of the application.
+/// A piece of a snapshot: immutable bytes from the application.
 pub type Piece = Box<dyn AsRef<[u8]> + Send>;
 
 /// The result of a capture.
@@ -56,7 +56,7 @@ struct CaptureContext {
     driver: Box<dyn Wake>,
     dispatch: tracing::Dispatch,
     outcomes: Mutex<Vec<CaptureOutcome>>,
-    unfinished: Mutex<Vec<Weak<Job>>>,
+    unfinished: Mutex<Vec<Weak<CaptureJob>>>,
     threads: AtomicUsize,
 }
 
@@ -93,9 +93,9 @@ impl Captures {
 
     /// Begins a capture of the state as of `index`. `meta` is the engine's state (rule C2).
     pub fn begin(&self, group: GroupId, index: u64, term: u64, meta: Vec<u8>) -> Arc<Capture> {
-        let job = Arc::new(Job {
+        let job = Arc::new(CaptureJob {
             shared: self.0.clone(),
-            head: Head { group, index, term, form: Form::Bytes, meta },
+            head: Head { group, index, term, form: SnapshotForm::Bytes, meta },
             state: Mutex::default(),
             changed: Condvar::new(),
         });
@@ -136,9 +136,9 @@ impl Drop for Captures {
 
 /// The application's handle of a capture, for use from any thread. The capture fails if this is dropped before it is
 /// finished.
-pub struct Capture(Arc<Job>);
+pub struct Capture(Arc<CaptureJob>);
 
-struct Job {
+struct CaptureJob {
     shared: Arc<CaptureContext>,
     head: Head,
     state: Mutex<CaptureState>,
@@ -149,12 +149,12 @@ struct Job {
 struct CaptureState {
     stage: CaptureStage,
     /// Bytes that follow the engine's state in the snapshot's head.
-    more_meta: Vec<u8>,
+    extra_meta: Vec<u8>,
     pieces: VecDeque<Piece>,
     /// The size of the pieces, including the one that is being written.
     bytes: usize,
     /// Woken once when the queue has room.
-    waiting: Option<Arc<dyn Wake>>,
+    room_waker: Option<Arc<dyn Wake>>,
 }
 
 #[derive(Default)]
@@ -185,12 +185,12 @@ impl Capture {
     }
 
     /// Adds bytes to the snapshot's head, after the engine's state. To be called before [`Self::open`].
-    pub fn add(&self, more_meta: Vec<u8>) {
-        self.0.state.lock().more_meta = more_meta;
+    pub fn set_extra_meta(&self, extra_meta: Vec<u8>) {
+        self.0.state.lock().extra_meta = extra_meta;
     }
 
     /// Sets the form of the pieces, and starts the thread that writes them. To be called once, before the first piece.
-    pub fn open(&self, form: Form) {
+    pub fn open(&self, form: SnapshotForm) {
         let mut state = self.0.state.lock();
         if !matches!(state.stage, CaptureStage::Requested) {
             return;
@@ -211,8 +211,8 @@ impl Capture {
         }
     }
 
-    /// Adds a piece: a chunk, or any part of the value if the form is [`Form::Bytes`]. Returns false if the caller is
-    /// to wait for room before the next piece.
+    /// Adds a piece: a chunk, or any part of the value if the form is [`SnapshotForm::Bytes`]. Returns false if the
+    /// caller is to wait for room before the next piece.
     pub fn write(&self, piece: Piece) -> bool {
         let mut state = self.0.state.lock();
         if !state.takes_pieces() {
@@ -232,17 +232,17 @@ impl Capture {
     }
 
     /// Wakes `application` once [`Self::has_room`] is true. Returns false if it already is.
-    pub fn wake_at_room(&self, application: Arc<dyn Wake>) -> bool {
+    pub fn wake_when_room(&self, application: Arc<dyn Wake>) -> bool {
         let mut state = self.0.state.lock();
         let is_full = state.takes_pieces() && state.bytes > QUEUE_BYTES_LOW;
         if is_full {
-            state.waiting = Some(application);
+            state.room_waker = Some(application);
         }
         is_full
     }
 
     /// Blocks until [`Self::has_room`] is true.
-    pub fn wait_room(&self) {
+    pub fn wait_for_room(&self) {
         let mut state = self.0.state.lock();
         while state.takes_pieces() && state.bytes > QUEUE_BYTES_LOW {
             self.0.changed.wait(&mut state);
@@ -283,7 +283,7 @@ impl fmt::Debug for Capture {
     }
 }
 
-impl Job {
+impl CaptureJob {
     /// Fails the capture if it has not ended. If its thread runs, the thread ends it.
     fn fail(&self, reason: &str) {
         let mut state = self.state.lock();
@@ -295,14 +295,14 @@ impl Job {
             CaptureStage::Open | CaptureStage::Complete => {
                 state.stage = CaptureStage::Failed(reason.to_owned());
                 drop(state);
-                self.release();
+                self.discard_pieces();
             }
             CaptureStage::Failed(_) | CaptureStage::Ended => {}
         }
     }
 
     /// Drops the queued pieces, and wakes the application if it waits for room.
-    fn release(&self) {
+    fn discard_pieces(&self) {
         let pieces = std::mem::take(&mut self.state.lock().pieces);
         drop(pieces);
         self.wake_waiting(self.state.lock());
@@ -310,10 +310,10 @@ impl Job {
 
     /// Wakes the application if it waits for room, on its event loop or in a blocked thread.
     fn wake_waiting(&self, mut state: MutexGuard<'_, CaptureState>) {
-        let waiting = state.waiting.take();
+        let room_waker = state.room_waker.take();
         self.changed.notify_all();
         drop(state);
-        if let Some(application) = waiting {
+        if let Some(application) = room_waker {
             application.wake();
         }
     }
@@ -325,7 +325,7 @@ impl Job {
             return;
         }
         drop(state);
-        self.release();
+        self.discard_pieces();
         let Head { group, index, .. } = self.head;
         let result =
             result.map_err(|reason| format!("the snapshot of index {index} failed, and the node continues: {reason}"));
@@ -333,13 +333,13 @@ impl Job {
         self.shared.driver.wake();
     }
 
-    fn run(&self, form: Form) {
+    fn run(&self, form: SnapshotForm) {
         let written = catch_unwind(AssertUnwindSafe(|| self.write(form)));
         let result = written.unwrap_or_else(|_| Err("the thread that wrote it panicked; please report this".into()));
         // If the application or the node has failed the capture, it already knows the reason. Errors of the disk must
         // be logged here, because there may be no call that waits for the outcome.
-        let is_known = matches!(self.state.lock().stage, CaptureStage::Failed(_)) || self.shared.has_ended();
-        if let (Err(reason), false) = (&result, is_known) {
+        let is_reason_known = matches!(self.state.lock().stage, CaptureStage::Failed(_)) || self.shared.has_ended();
+        if let (Err(reason), false) = (&result, is_reason_known) {
             let (node, index) = (self.shared.node, self.head.index);
             tracing::error!(
                 target: "aioraft::driver", // the driver's logger, not `aioraft.port`
@@ -356,22 +356,22 @@ impl Job {
         self.shared.driver.wake();
     }
 
-    fn write(&self, form: Form) -> Result<Arc<dyn SnapshotFile>, String> {
+    fn write(&self, form: SnapshotForm) -> Result<Arc<dyn SnapshotFile>, String> {
         let mut head = Head { form, ..self.head.clone() };
-        head.meta.append(&mut self.state.lock().more_meta);
+        head.meta.append(&mut self.state.lock().extra_meta);
         let store = self.shared.store.lock().clone().ok_or(NODE_ENDED)?;
-        let mut writer = store.create(&head).map_err(|error| sentence(&error))?;
+        let mut writer = store.create(&head).map_err(|error| describe_error(&error))?;
         while let Some(piece) = self.next_piece()? {
             let bytes = (*piece).as_ref();
             match form {
-                Form::Chunks => self.write_chunk(writer.as_mut(), bytes)?,
-                Form::Bytes => {
+                SnapshotForm::Chunks => self.write_chunk(writer.as_mut(), bytes)?,
+                SnapshotForm::Bytes => {
                     bytes.chunks(CHUNK_BYTES).try_for_each(|part| self.write_chunk(writer.as_mut(), part))?
                 }
             }
             self.release_bytes(bytes.len() + PIECE_OVERHEAD_BYTES);
         }
-        writer.finish().map_err(|error| sentence(&error))
+        writer.finish().map_err(|error| describe_error(&error))
     }
 
     /// The next piece, or `None` after the last one.
@@ -396,7 +396,7 @@ impl Job {
         if let CaptureStage::Failed(reason) = &self.state.lock().stage {
             return Err(reason.clone());
         }
-        writer.write_chunk(chunk).map_err(|error| sentence(&error))
+        writer.write_chunk(chunk).map_err(|error| describe_error(&error))
     }
 
     /// Subtracts written bytes from the queue's size, and wakes the application if there is room.
@@ -410,7 +410,7 @@ impl Job {
 }
 
 /// Describes an error without the advice to start the node again, which is right only for errors of the log.
-fn sentence(error: &StorageError) -> String {
+fn describe_error(error: &StorageError) -> String {
     match error {
         StorageError::Io { path, operation, source } | StorageError::DiskFull { path, operation, source } => {
             format!("cannot {operation} {} ({source})", path.display())

@@ -13,7 +13,7 @@ use super::{now_ns, Completions, Cursor};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::{ClaimId, HeldClaim};
 use crate::engine::membership::Change;
-use crate::engine::{Applied, CallEnd, GroupId, Leadership, NodeId, Token, Until};
+use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token, WatchUntil};
 use crate::ids::DRIVER_TOKEN;
 use crate::storage::snapshot::SnapshotFile;
 use crate::transport::admin::groups::{Filter, ListedGroup};
@@ -91,7 +91,7 @@ pub enum Request {
         /// The claim.
         claim: ClaimId,
         /// The event to wait for, apart from the claim's end.
-        until: Until,
+        until: WatchUntil,
     },
     /// Wait until the holders of a lock change ([`CallEnd::Answered`]).
     WatchHolders {
@@ -112,7 +112,7 @@ pub enum Request {
         name: Option<String>,
     },
     /// Report whether the application's state differs from that of another node.
-    Differs {
+    ReportDifference {
         /// The other node.
         peer: NodeId,
         /// The difference, in one sentence; `None` if there is none.
@@ -193,9 +193,9 @@ pub enum GroupOrder {
     /// By kind and name.
     #[default]
     Name,
-    /// First those whose log and snapshot are largest on this node.
+    /// By the size of log and snapshot on this node, largest first.
     Size,
-    /// First those to which this node has applied the most commands lately.
+    /// By the recent rate of applied commands on this node, highest first.
     Rate,
 }
 
@@ -222,10 +222,10 @@ pub enum Completion {
     /// without a command belong to entries of the engine or to duplicates.
     Apply {
         /// The commands, in the order of the log.
-        entries: Vec<Applied>,
+        entries: Vec<AppliedCommand>,
         /// The cursor after them.
         through: u64,
-        /// Their size, for [`Completions::consumed`] once they are applied.
+        /// Their size, for [`Completions::mark_applied`] once they are applied.
         bytes: usize,
     },
     /// A call has ended.
@@ -236,7 +236,7 @@ pub enum Completion {
         token: Token,
         /// The commands in the order of the log, and the index up to which they are complete. If `after` is too low,
         /// the error is the lowest `after` that the log can still answer.
-        result: Result<(Vec<Applied>, u64), u64>,
+        result: Result<(Vec<AppliedCommand>, u64), u64>,
     },
     /// Take a snapshot of the application's state exactly as of now (rules C2, C3). This directly follows the
     /// [`Completion::Apply`] whose `through` is the capture's index.
@@ -322,21 +322,21 @@ pub struct Fatal {
     /// The node could not start because of its configuration.
     pub is_misconfigured: bool,
     /// The node is no longer a member of its cluster.
-    pub ended: Option<Ended>,
+    pub exclusion: Option<Exclusion>,
     /// The disk failed while the node ran. Only another process can open the data directory again.
-    pub is_disk: bool,
+    pub is_disk_failure: bool,
 }
 
 impl Fatal {
-    /// A reason without any of the special causes.
-    pub fn here(message: String) -> Self {
-        Self { message, is_misconfigured: false, ended: None, is_disk: false }
+    /// A reason with only a message: not a misconfiguration, a removal from the cluster or a disk failure.
+    pub fn new(message: String) -> Self {
+        Self { message, is_misconfigured: false, exclusion: None, is_disk_failure: false }
     }
 }
 
 /// Why a node is no longer a member of its cluster (rule M3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Ended {
+pub enum Exclusion {
     /// It was removed.
     #[error(
         "this node was removed from its cluster, and its id is never used again: to have it back, start it with an empty \

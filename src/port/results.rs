@@ -36,7 +36,7 @@ pub struct CommandOutcome {
 /// The results in a snapshot. They follow the engine's state as fields of the same protobuf message, with other tags
 /// ([`crate::engine::snapshot`]).
 #[derive(Clone, PartialEq, Message)]
-struct Stored {
+struct StoredResults {
     #[prost(message, repeated, tag = "100")]
     outcomes: Vec<CommandOutcome>,
 }
@@ -47,19 +47,20 @@ pub struct Results(Mutex<BTreeMap<NodeId, BTreeMap<u64, CommandOutcome>>>);
 
 impl Results {
     /// Stores the result of the command at `index`, and removes those that the client has received.
-    pub fn keep(&self, of: ClientHeader, index: u64, outcome: Vec<u8>) {
+    pub fn insert(&self, header: ClientHeader, index: u64, outcome: Vec<u8>) {
         let mut results = self.0.lock();
-        let kept = results.entry(of.client).or_default();
-        kept.insert(of.number, CommandOutcome { client: of.client, number: of.number, index, outcome });
-        while kept.first_key_value().is_some_and(|(number, _)| *number < of.floor) {
-            kept.pop_first();
+        let client_results = results.entry(header.client).or_default();
+        client_results
+            .insert(header.number, CommandOutcome { client: header.client, number: header.number, index, outcome });
+        while client_results.first_key_value().is_some_and(|(number, _)| *number < header.floor) {
+            client_results.pop_first();
         }
     }
 
     /// Calls `read` with the result of a command, if it is known.
     pub fn get<T>(&self, client: NodeId, number: u64, read: impl FnOnce(Option<&CommandOutcome>) -> T) -> T {
         let results = self.0.lock();
-        read(results.get(&client).and_then(|kept| kept.get(&number)))
+        read(results.get(&client).and_then(|client_results| client_results.get(&number)))
     }
 
     /// Removes the results of clients without a session.
@@ -68,7 +69,7 @@ impl Results {
     }
 
     /// Encodes the results for a snapshot of the current state. They are appended to the engine's state.
-    pub fn stored(&self) -> Vec<u8> {
+    pub fn encode_for_snapshot(&self) -> Vec<u8> {
         let (mut outcomes, mut bytes) = (Vec::new(), 0);
         for outcome in self.0.lock().values().flat_map(BTreeMap::values) {
             bytes += outcome.encoded_len();
@@ -77,13 +78,13 @@ impl Results {
             }
             outcomes.push(outcome.clone());
         }
-        Stored { outcomes }.encode_to_vec()
+        StoredResults { outcomes }.encode_to_vec()
     }
 
     /// Replaces the results with those of a restored snapshot. `meta` is the engine's state in it.
     pub fn restore(&self, meta: &[u8]) {
         // The engine has already decoded and checked its own fields of `meta`.
-        let stored = Stored::decode(meta).unwrap_or_default();
+        let stored = StoredResults::decode(meta).unwrap_or_default();
         let mut results = BTreeMap::<NodeId, BTreeMap<u64, CommandOutcome>>::new();
         for outcome in stored.outcomes {
             results.entry(outcome.client).or_default().insert(outcome.number, outcome);
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
     use crate::engine::snapshot::Meta;
 
-    fn of(client: NodeId, number: u64, floor: u64) -> ClientHeader {
+    fn header(client: NodeId, number: u64, floor: u64) -> ClientHeader {
         ClientHeader { client, number, floor }
     }
 
@@ -106,29 +107,29 @@ mod tests {
     }
 
     #[test]
-    fn they_are_kept_until_the_client_has_them() {
+    fn results_are_kept_until_the_client_has_received_them() {
         let results = Results::default();
-        results.keep(of(1, 1, 1), 10, b"one".to_vec());
-        results.keep(of(1, 2, 1), 11, b"two".to_vec());
-        results.keep(of(2, 1, 1), 12, b"other".to_vec());
+        results.insert(header(1, 1, 1), 10, b"one".to_vec());
+        results.insert(header(1, 2, 1), 11, b"two".to_vec());
+        results.insert(header(2, 1, 1), 12, b"other".to_vec());
         assert_eq!(found(&results, 1, 1), Some(b"one".to_vec()));
-        results.keep(of(1, 3, 2), 13, Vec::new());
+        results.insert(header(1, 3, 2), 13, Vec::new());
         assert_eq!((found(&results, 1, 1), found(&results, 1, 2)), (None, Some(b"two".to_vec())));
         results.retain(|client| client == 1);
         assert_eq!(found(&results, 2, 1), None);
     }
 
     #[test]
-    fn c2_they_travel_behind_the_engines_part_of_a_snapshot() {
+    fn c2_results_are_stored_after_the_engines_state_in_a_snapshot() {
         let results = Results::default();
-        results.keep(of(1, 7, 1), 10, b"seven".to_vec());
+        results.insert(header(1, 7, 1), 10, b"seven".to_vec());
         let mut meta = Meta { timestamp_ns: 5, ..Default::default() };
         meta.conf_state.voters = vec![1];
         let mut bytes = meta.encode();
-        bytes.extend(results.stored());
-        assert_eq!(Meta::decode(&bytes), Ok(meta), "who reads the engine's part alone sees nothing of them");
+        bytes.extend(results.encode_for_snapshot());
+        assert_eq!(Meta::decode(&bytes), Ok(meta), "decoding the engine's state ignores the results");
         let other = Results::default();
-        other.keep(of(3, 1, 1), 2, b"before".to_vec());
+        other.insert(header(3, 1, 1), 2, b"before".to_vec());
         other.restore(&bytes);
         assert_eq!((found(&other, 1, 7), found(&other, 3, 1)), (Some(b"seven".to_vec()), None));
     }

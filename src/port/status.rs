@@ -27,7 +27,7 @@ pub struct Status {
     pub first_index: u64,
     /// Last index in the log.
     pub last_index: u64,
-    /// Index of the newest snapshot that the log names durably; 0 without one.
+    /// Index of the newest snapshot that the log durably refers to; 0 without one.
     pub snapshot_index: u64,
     /// Length of that snapshot's file.
     pub snapshot_bytes: u64,
@@ -74,7 +74,7 @@ pub struct Status {
     /// Clients only: why the client has no session on any node; `None` while it has one.
     pub obstacle: Option<String>,
     /// Metrics.
-    pub measured: Measured,
+    pub measured: NodeMetrics,
 }
 
 /// The status of a peer.
@@ -102,7 +102,7 @@ pub struct PeerStatus {
 
 /// The metrics in the [`Status`].
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Measured {
+pub struct NodeMetrics {
     /// Durations of the log's fsyncs.
     pub fsync: Histogram,
     /// How often this node became a candidate. Repeated attempts without a winner count once.
@@ -116,7 +116,7 @@ pub struct Measured {
     /// Pending calls of clients.
     pub client_calls: u64,
     /// Commands that this node has proposed for clients.
-    pub for_clients: ForClients,
+    pub for_clients: ClientCommandMetrics,
     /// How often each limit has refused something.
     pub refusals: Refusals,
 }
@@ -124,7 +124,7 @@ pub struct Measured {
 /// Commands that this node has proposed for clients, by their outcome. Commands about locks, and those that create or
 /// remove groups, are not counted. Nor are commands whose connection or node ends first.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct ForClients {
+pub struct ClientCommandMetrics {
     /// Applied.
     pub applied: u64,
     /// Certainly not committed.

@@ -28,16 +28,16 @@ pub struct Spawned {
 pub struct SpawnError(#[from] pub std::io::Error);
 
 /// Wakes the driver's loop.
-pub(crate) struct WakeLoop(pub(crate) Arc<Notify>);
+pub(crate) struct DriverWaker(pub(crate) Arc<Notify>);
 
-impl Wake for WakeLoop {
+impl Wake for DriverWaker {
     fn wake(&self) {
         self.0.notify_one();
     }
 }
 
 /// The parameters of [`spawn`].
-pub struct Start {
+pub struct SpawnOptions {
     /// `"node"` or `"client"`, for error messages.
     pub what: &'static str,
     /// The thread's name.
@@ -58,19 +58,19 @@ pub struct Start {
 ///
 /// # Errors
 /// The operating system cannot start a thread.
-pub fn spawn<F, R>(start: Start, run: R) -> Result<Spawned, SpawnError>
+pub fn spawn<F, R>(start: SpawnOptions, run: R) -> Result<Spawned, SpawnError>
 where
     F: Future<Output = Option<Fatal>>,
     R: FnOnce(Port, Arc<Notify>) -> F + Send + 'static,
 {
-    let Start { what, name, dispatch, applied, status, application } = start;
-    let (port, wake) = port(applied, status, application);
+    let SpawnOptions { what, name, dispatch, applied, status, application } = start;
+    let (port, wake) = new_port(applied, status, application);
     let driver_port = port.clone();
     let thread = std::thread::Builder::new().name(name).spawn(move || {
         let _logging = tracing::dispatcher::set_default(&dispatch);
         let completions = driver_port.completions.clone();
         let fatal = catch_unwind(AssertUnwindSafe(|| block_on(what, || run(driver_port, wake)))).unwrap_or_else(|_| {
-            Some(Fatal::here(format!("the {what}'s thread panicked, so this {what} stops; please report this")))
+            Some(Fatal::new(format!("the {what}'s thread panicked, so this {what} stops; please report this")))
         });
         completions.push(&mut vec![Completion::Stopped { fatal }]);
     })?;
@@ -94,46 +94,46 @@ impl fmt::Debug for UnstartedClient {
 }
 
 /// As [`spawn`], but on the thread of another driver. The caller must send the [`UnstartedClient`] to that driver.
-pub fn beside<F, R>(status: Status, application: Box<dyn Wake>, run: R) -> (Port, UnstartedClient)
+pub fn create_unstarted<F, R>(status: Status, application: Box<dyn Wake>, run: R) -> (Port, UnstartedClient)
 where
     F: Future<Output = Option<Fatal>> + 'static,
     R: FnOnce(Port, Arc<Notify>) -> F + Send + 'static,
 {
-    let (port, wake) = port(0, status, application);
+    let (port, wake) = new_port(0, status, application);
     let driver_port = port.clone();
     let start = move || -> Pin<Box<dyn Future<Output = ()>>> {
-        let fatal = Some(Fatal::here("the node or client on whose thread this client runs has ended".to_owned()));
-        let stopped = Stopped { completions: driver_port.completions.clone(), fatal };
+        let fatal = Some(Fatal::new("the node or client on whose thread this client runs has ended".to_owned()));
+        let stopped = StopGuard { completions: driver_port.completions.clone(), fatal };
         Box::pin(async move {
             let mut stopped = stopped;
             let ended = tokio::task::spawn_local(run(driver_port, wake)).await;
-            stopped.fatal = ended.unwrap_or_else(|_| Some(Fatal::here("it panicked; please report this".to_owned())));
+            stopped.fatal = ended.unwrap_or_else(|_| Some(Fatal::new("it panicked; please report this".to_owned())));
         })
     };
     (port, UnstartedClient(Box::new(start)))
 }
 
 /// Sends [`Completion::Stopped`] when it is dropped, which also happens when the thread ends.
-struct Stopped {
+struct StopGuard {
     completions: Arc<Completions>,
     fatal: Option<Fatal>,
 }
 
-impl Drop for Stopped {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         self.completions.push(&mut vec![Completion::Stopped { fatal: self.fatal.take() }]);
     }
 }
 
-fn port(applied: u64, status: Status, application: Box<dyn Wake>) -> (Port, Arc<Notify>) {
+fn new_port(applied: u64, status: Status, application: Box<dyn Wake>) -> (Port, Arc<Notify>) {
     let wake = Arc::new(Notify::new());
     let port = Port {
-        inbox: Arc::new(Inbox::new(Box::new(WakeLoop(wake.clone())))),
+        inbox: Arc::new(Inbox::new(Box::new(DriverWaker(wake.clone())))),
         completions: Arc::new(Completions::new(application)),
         cursor: Arc::new(Cursor::at(applied)),
         results: Arc::default(),
         status: Arc::new(Mutex::new(status)),
-        woken: Arc::default(),
+        woken_groups: Arc::default(),
     };
     (port, wake)
 }
@@ -141,7 +141,7 @@ fn port(applied: u64, status: Status, application: Box<dyn Wake>) -> (Port, Arc<
 fn block_on<F: Future<Output = Option<Fatal>>>(what: &str, run: impl FnOnce() -> F) -> Option<Fatal> {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return Some(Fatal::here(format!("the {what}'s runtime cannot be started: {error}"))),
+        Err(error) => return Some(Fatal::new(format!("the {what}'s runtime cannot be started: {error}"))),
     };
     let fatal = LocalSet::new().block_on(&runtime, run());
     // Does not wait for blocking tasks: a name lookup can hang.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use pyo3::prelude::*;
 use pyo3::types::{PyCFunction, PyDict, PyTuple};
 
-/// How long the exit waits for calls that block.
+/// The longest time for which the interpreter's exit waits for [`PythonCall`]s.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The number of [`PythonCall`]s. It is negative in a child process that was forked during such a call.
@@ -21,7 +21,7 @@ static CALLS: AtomicIsize = AtomicIsize::new(0);
 /// Set permanently when the exit begins to wait: see [`attach`].
 static IS_EXITING: AtomicBool = AtomicBool::new(false);
 
-/// Set only while the exit waits: see [`PythonCall::of_application`].
+/// Set only while the exit waits: see [`PythonCall::begin_unless_exit_waits`].
 static IS_WAITING: AtomicBool = AtomicBool::new(false);
 
 /// Exists while Rust calls Python code.
@@ -35,9 +35,9 @@ impl PythonCall {
         Self(())
     }
 
-    /// Begins a call of the application's code, unless the exit is waiting. Otherwise a busy event loop would begin the
-    /// next call before the exit has seen the end of the last one.
-    pub fn of_application() -> Option<Self> {
+    /// Begins a call of the application's code, unless the exit is waiting. Without this check, a busy event loop would
+    /// begin the next call before the exit has seen the end of the last one.
+    pub fn begin_unless_exit_waits() -> Option<Self> {
         (!IS_WAITING.load(SeqCst)).then(Self::begin)
     }
 }
@@ -59,8 +59,8 @@ pub fn attach<R>(work: impl FnOnce(Python<'_>) -> R) -> Option<R> {
     Python::try_attach(work)
 }
 
-/// Called in a forked child, in which the parent's other threads do not exist.
-pub fn forget_calls() {
+/// Resets the count of calls. Called in a forked child, in which the parent's other threads do not exist.
+pub fn reset_after_fork() {
     CALLS.store(0, SeqCst);
 }
 

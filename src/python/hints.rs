@@ -155,9 +155,9 @@ impl<'a, 'py> FromPyObject<'a, 'py> for Bytes<'a> {
 }
 
 /// A `dict[str, Any]`.
-pub struct Figures<'py>(pub Bound<'py, PyDict>);
+pub struct AnyDict<'py>(pub Bound<'py, PyDict>);
 
-impl<'py> IntoPyObject<'py> for Figures<'py> {
+impl<'py> IntoPyObject<'py> for AnyDict<'py> {
     type Target = PyDict;
     type Output = Bound<'py, PyDict>;
     type Error = Infallible;
@@ -174,7 +174,7 @@ impl<'py> IntoPyObject<'py> for Figures<'py> {
     }
 }
 
-/// A dict with these keys.
+/// Builds a Python dict from `name: value` pairs.
 macro_rules! dict {
     ($py:expr, { $($name:ident: $value:expr),* $(,)? }) => {{
         let dict = pyo3::types::PyDict::new($py);
@@ -184,7 +184,7 @@ macro_rules! dict {
 }
 pub(crate) use dict;
 
-/// An argument that the stubs declare as `hint`. Rust takes any object.
+/// Defines an argument type that the stubs declare as `hint`. At run time it accepts any object.
 macro_rules! hinted {
     ($(#[$doc:meta])* $name:ident: $hint:expr) => {
         $(#[$doc])*

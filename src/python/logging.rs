@@ -59,7 +59,7 @@ pub struct LogRecord {
 }
 
 /// Converts a record of slog for the logger `aioraft.<target>`.
-pub fn of_slog(target: &str, level: u8, record: &slog::Record<'_>, values: &slog::OwnedKVList) -> LogRecord {
+pub fn record_from_slog(target: &str, level: u8, record: &slog::Record<'_>, values: &slog::OwnedKVList) -> LogRecord {
     use slog::KV as _;
     let mut fields = SlogFields(Vec::new());
     // The serializer below never fails.
@@ -77,15 +77,15 @@ pub fn of_slog(target: &str, level: u8, record: &slog::Record<'_>, values: &slog
 }
 
 /// Removes the data of commands from `text`, the `Debug` form of a message or entry of raft-rs.
-fn without_data(text: &str) -> String {
+fn redact_data(text: &str) -> String {
     let mut parts = text.split("data: [");
-    let mut shown = parts.next().unwrap_or_default().to_owned();
+    let mut redacted = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (data, rest) = part.split_once(']').unwrap_or((part, ""));
         let bytes = data.split(',').filter(|byte| !byte.trim().is_empty()).count();
-        shown.push_str(&format!("data: <{bytes} bytes>{rest}"));
+        redacted.push_str(&format!("data: <{bytes} bytes>{rest}"));
     }
-    shown
+    redacted
 }
 
 struct SlogFields(Vec<(Cow<'static, str>, Value)>);
@@ -100,7 +100,7 @@ impl SlogFields {
 
 impl slog::Serializer for SlogFields {
     fn emit_arguments(&mut self, key: slog::Key, value: &fmt::Arguments<'_>) -> slog::Result {
-        self.put(key, Value::Text(without_data(&value.to_string())))
+        self.put(key, Value::Text(redact_data(&value.to_string())))
     }
 
     fn emit_u64(&mut self, key: slog::Key, value: u64) -> slog::Result {
@@ -123,24 +123,24 @@ impl slog::Serializer for SlogFields {
 /// Python's loggers `aioraft.*`, each looked up once.
 pub struct Loggers {
     get_logger: Py<PyAny>,
-    known: Mutex<HashMap<String, Py<PyAny>>>,
+    cache: Mutex<HashMap<String, Py<PyAny>>>,
 }
 
 impl Loggers {
     /// Imports `logging`.
     pub fn new(py: Python<'_>) -> PyResult<Self> {
         let get_logger = py.import("logging")?.getattr("getLogger")?.unbind();
-        Ok(Self { get_logger, known: Mutex::default() })
+        Ok(Self { get_logger, cache: Mutex::default() })
     }
 
     /// The logger `aioraft.<target>`. The target `aioraft` stands for the logger `aioraft` itself.
     pub fn get<'py>(&self, py: Python<'py>, target: &str) -> PyResult<Bound<'py, PyAny>> {
-        if let Some(logger) = self.known.lock().get(target) {
+        if let Some(logger) = self.cache.lock().get(target) {
             return Ok(logger.bind(py).clone());
         }
         let name = if target == "aioraft" { target.to_owned() } else { format!("aioraft.{target}") };
         let logger = self.get_logger.bind(py).call1((name,))?;
-        self.known.lock().insert(target.to_owned(), logger.clone().unbind());
+        self.cache.lock().insert(target.to_owned(), logger.clone().unbind());
         Ok(logger)
     }
 
@@ -187,7 +187,7 @@ impl Loggers {
         extra.set_item("aioraft", fields)?;
         let file = record.file.as_deref().unwrap_or("aioraft");
         // The logger's own method `log` would record the current time, and the event loop as the caller.
-        let made = logger.call_method1(
+        let python_record = logger.call_method1(
             "makeRecord",
             (
                 logger.getattr("name")?,
@@ -202,9 +202,9 @@ impl Loggers {
             ),
         )?;
         let created = record.wall_ns as f64 / 1e9;
-        made.setattr("created", created)?;
-        made.setattr("msecs", (record.wall_ns / 1_000_000 % 1_000) as f64)?;
-        logger.call_method1("handle", (made,))?;
+        python_record.setattr("created", created)?;
+        python_record.setattr("msecs", (record.wall_ns / 1_000_000 % 1_000) as f64)?;
+        logger.call_method1("handle", (python_record,))?;
         Ok(())
     }
 }

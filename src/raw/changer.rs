@@ -6,7 +6,7 @@ use raft::eraftpb;
 use super::config::check_inflight;
 use super::errors;
 use super::fields::Fields;
-use super::messages::{in_order, ConfChangeSingle, ConfState};
+use super::messages::{sorted_conf_state, ConfChangeSingle, ConfState};
 use super::progress::ProgressTracker;
 use crate::python::hints::Many;
 
@@ -48,19 +48,19 @@ pub struct ConfigChange {
 impl ConfigChange {
     fn new(before: &raft::ProgressTracker, step: Step) -> PyResult<Self> {
         let mut after = before.clone();
-        step.apply(&mut after, 1).map_err(errors::of)?;
-        let without = |one: &raft::ProgressTracker, other: &raft::ProgressTracker| {
+        step.apply(&mut after, 1).map_err(errors::to_py)?;
+        let ids_only_in = |one: &raft::ProgressTracker, other: &raft::ProgressTracker| {
             let mut ids = one.iter().map(|(id, _)| *id).filter(|id| other.get(*id).is_none()).collect::<Vec<_>>();
             ids.sort_unstable();
             ids
         };
-        let (added, removed) = (without(&after, before), without(before, &after));
-        Ok(Self { conf_state: in_order(after.conf().to_conf_state()), added, removed, step })
+        let (added, removed) = (ids_only_in(&after, before), ids_only_in(before, &after));
+        Ok(Self { conf_state: sorted_conf_state(after.conf().to_conf_state()), added, removed, step })
     }
 
     /// Applies the change.
     pub fn apply(&self, tracker: &mut raft::ProgressTracker, next_idx: u64) -> PyResult<()> {
-        self.step.apply(tracker, next_idx).map_err(errors::of)
+        self.step.apply(tracker, next_idx).map_err(errors::to_py)
     }
 }
 
@@ -88,13 +88,13 @@ impl Changer {
 
     /// Return a change of at most one voter and any learners.
     fn simple(&self, changes: Many<ConfChangeSingle>) -> PyResult<ConfigChange> {
-        ConfigChange::new(&self.0, Step::Simple(singles(changes)))
+        ConfigChange::new(&self.0, Step::Simple(unwrap_changes(changes)))
     }
 
     /// Return a change of any members, which enters a joint configuration.
     #[pyo3(signature = (changes, *, auto_leave: "bool"))]
     fn enter_joint(&self, changes: Many<ConfChangeSingle>, auto_leave: bool) -> PyResult<ConfigChange> {
-        ConfigChange::new(&self.0, Step::EnterJoint(auto_leave, singles(changes)))
+        ConfigChange::new(&self.0, Step::EnterJoint(auto_leave, unwrap_changes(changes)))
     }
 
     /// Return the change that leaves the joint configuration.
@@ -103,7 +103,7 @@ impl Changer {
     }
 }
 
-fn singles(changes: Many<ConfChangeSingle>) -> Vec<eraftpb::ConfChangeSingle> {
+fn unwrap_changes(changes: Many<ConfChangeSingle>) -> Vec<eraftpb::ConfChangeSingle> {
     changes.0.into_iter().map(|change| change.0).collect()
 }
 
@@ -132,7 +132,7 @@ pub fn restore(conf_state: &Bound<'_, ConfState>, next_idx: u64, max_inflight: u
     }
     // One voter at a time: a change of several needs a joint configuration.
     for step in simple.into_iter().map(|change| Step::Simple(vec![change])).chain(joint) {
-        step.apply(&mut tracker, next_idx).map_err(errors::of)?;
+        step.apply(&mut tracker, next_idx).map_err(errors::to_py)?;
     }
     Ok(ProgressTracker(tracker))
 }

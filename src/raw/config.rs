@@ -3,8 +3,8 @@
 use pyo3::conversion::FromPyObjectOwned;
 use pyo3::prelude::*;
 
+use super::enums::{Member, ReadOnlyOption};
 use super::errors::{self, ConfigInvalidError};
-use super::numbers::{Member, ReadOnlyOption};
 use crate::python::hints::RawConfig;
 
 /// The highest number of messages in flight to a follower. raft-rs allocates memory for all of them at once.
@@ -16,34 +16,34 @@ const TICKS_MAX: usize = 1 << 30;
 /// Reads and checks the dataclass.
 pub fn read(config: &RawConfig<'_, '_>) -> PyResult<raft::Config> {
     let config = &config.0;
-    let checked = raft::Config {
-        id: field(config, "id")?,
-        election_tick: field(config, "election_tick")?,
-        heartbeat_tick: field(config, "heartbeat_tick")?,
-        applied: field(config, "applied")?,
-        max_size_per_msg: field(config, "max_size_per_msg")?,
-        max_inflight_msgs: field(config, "max_inflight_msgs")?,
-        check_quorum: field(config, "check_quorum")?,
-        pre_vote: field(config, "pre_vote")?,
-        min_election_tick: field(config, "min_election_tick")?,
-        max_election_tick: field(config, "max_election_tick")?,
-        read_only_option: field::<Member<ReadOnlyOption>>(config, "read_only_option")?.into(),
-        skip_bcast_commit: field(config, "skip_bcast_commit")?,
-        batch_append: field(config, "batch_append")?,
-        priority: field(config, "priority")?,
-        max_uncommitted_size: field(config, "max_uncommitted_size")?,
-        max_committed_size_per_ready: field(config, "max_committed_size_per_ready")?,
+    let raft_config = raft::Config {
+        id: read_field(config, "id")?,
+        election_tick: read_field(config, "election_tick")?,
+        heartbeat_tick: read_field(config, "heartbeat_tick")?,
+        applied: read_field(config, "applied")?,
+        max_size_per_msg: read_field(config, "max_size_per_msg")?,
+        max_inflight_msgs: read_field(config, "max_inflight_msgs")?,
+        check_quorum: read_field(config, "check_quorum")?,
+        pre_vote: read_field(config, "pre_vote")?,
+        min_election_tick: read_field(config, "min_election_tick")?,
+        max_election_tick: read_field(config, "max_election_tick")?,
+        read_only_option: read_field::<Member<ReadOnlyOption>>(config, "read_only_option")?.into(),
+        skip_bcast_commit: read_field(config, "skip_bcast_commit")?,
+        batch_append: read_field(config, "batch_append")?,
+        priority: read_field(config, "priority")?,
+        max_uncommitted_size: read_field(config, "max_uncommitted_size")?,
+        max_committed_size_per_ready: read_field(config, "max_committed_size_per_ready")?,
     };
-    let ticks = [checked.election_tick, checked.min_election_tick, checked.max_election_tick];
+    let ticks = [raft_config.election_tick, raft_config.min_election_tick, raft_config.max_election_tick];
     if ticks.into_iter().any(|ticks| ticks > TICKS_MAX) {
         return Err(ConfigInvalidError::new_err(format!("an election timeout has {TICKS_MAX} ticks at most")));
     }
-    check_inflight(checked.max_inflight_msgs)?;
-    checked.validate().map_err(errors::of)?;
-    Ok(checked)
+    check_inflight(raft_config.max_inflight_msgs)?;
+    raft_config.validate().map_err(errors::to_py)?;
+    Ok(raft_config)
 }
 
-fn field<'py, T: FromPyObjectOwned<'py>>(config: &Bound<'py, PyAny>, name: &str) -> PyResult<T> {
+fn read_field<'py, T: FromPyObjectOwned<'py>>(config: &Bound<'py, PyAny>, name: &str) -> PyResult<T> {
     config.getattr(name)?.extract::<T>().map_err(|error| {
         let reason: PyErr = error.into();
         ConfigInvalidError::new_err(format!("Config.{name}: {}", reason.value(config.py())))

@@ -23,9 +23,9 @@ import_exception!(aioraft.raw._errors, StepPeerNotFoundError);
 import_exception!(aioraft.raw._errors, UnavailableError);
 
 /// The exception for `error`.
-pub fn of(error: Error) -> PyErr {
+pub fn to_py(error: Error) -> PyErr {
     match error {
-        Error::Store(error) => of_storage(&error),
+        Error::Store(error) => storage_error_to_py(&error),
         Error::StepLocalMsg => StepLocalMessageError::new_err(
             "nodes never send each other messages of this type: call the method of RawNode for this purpose",
         ),
@@ -46,7 +46,7 @@ pub fn of(error: Error) -> PyErr {
     }
 }
 
-fn of_storage(error: &StorageError) -> PyErr {
+fn storage_error_to_py(error: &StorageError) -> PyErr {
     let text = error.to_string();
     match error {
         StorageError::Compacted => CompactedError::new_err(text),
@@ -59,7 +59,7 @@ fn of_storage(error: &StorageError) -> PyErr {
 }
 
 /// Converts an exception of a Python storage to raft-rs' error. `None` if raft-rs has no such error.
-pub fn known_to_raft(py: Python<'_>, error: &PyErr) -> Option<StorageError> {
+pub fn to_storage_error(py: Python<'_>, error: &PyErr) -> Option<StorageError> {
     if error.is_instance_of::<CompactedError>(py) {
         Some(StorageError::Compacted)
     } else if error.is_instance_of::<LogTemporarilyUnavailableError>(py) {

@@ -7,21 +7,21 @@ use pyo3::IntoPyObjectExt;
 use super::errors::ConsumedError;
 
 /// The highest number of bytes of a field that `repr` shows.
-const BYTES_SHOWN: usize = 50;
+const REPR_BYTES_MAX: usize = 50;
 
 /// The length of a tuple's `repr`, in characters, after which it shows no more items.
-const ITEMS_SHOWN: usize = 200;
+const REPR_TUPLE_CHARS_MAX: usize = 200;
 
 /// The `repr` of a field. Long values are cut before they are converted.
 pub fn shown<'py>(py: Python<'py>, value: impl IntoPyObjectExt<'py>) -> PyResult<String> {
     let value = value.into_bound_py_any(py)?;
-    if let Some(begin) = value.cast::<PyBytes>().ok().and_then(|bytes| bytes.as_bytes().get(..=BYTES_SHOWN)) {
-        return Ok(format!("{}...", PyBytes::new(py, &begin[..BYTES_SHOWN]).repr()?));
+    if let Some(prefix) = value.cast::<PyBytes>().ok().and_then(|bytes| bytes.as_bytes().get(..=REPR_BYTES_MAX)) {
+        return Ok(format!("{}...", PyBytes::new(py, &prefix[..REPR_BYTES_MAX]).repr()?));
     }
     let Ok(items) = value.cast::<PyTuple>() else { return Ok(value.repr()?.to_string()) };
     let mut text = String::new();
     for item in items {
-        if text.len() > ITEMS_SHOWN {
+        if text.len() > REPR_TUPLE_CHARS_MAX {
             return Ok(format!("({text}...)"));
         }
         text += &format!("{}, ", shown(py, item)?);
@@ -30,7 +30,7 @@ pub fn shown<'py>(py: Python<'py>, value: impl IntoPyObjectExt<'py>) -> PyResult
     Ok(format!("({})", &text[..text.len().saturating_sub(end)]))
 }
 
-/// Fields by name, without those that are 0, empty or None.
+/// An object's fields by name, without those that are 0, empty or None.
 pub struct Fields<'py>(Bound<'py, PyDict>);
 
 impl<'py> Fields<'py> {
@@ -49,8 +49,8 @@ impl<'py> Fields<'py> {
     }
 
     /// Whether the fields are equal.
-    pub fn eq(&self, others: &Self) -> PyResult<bool> {
-        self.0.eq(&others.0)
+    pub fn eq(&self, other: &Self) -> PyResult<bool> {
+        self.0.eq(&other.0)
     }
 
     /// A hash that is equal for equal fields.
@@ -71,7 +71,7 @@ impl<'py> Fields<'py> {
     }
 }
 
-/// The fields, or `None` if the value was consumed.
+/// The fields, or `None` if reading them raised `ConsumedError`, as for a `Ready` that was passed to `advance`.
 pub fn unless_consumed<'py>(py: Python<'py>, fields: PyResult<Fields<'py>>) -> PyResult<Option<Fields<'py>>> {
     match fields {
         Err(error) if error.is_instance_of::<ConsumedError>(py) => Ok(None),
@@ -81,7 +81,7 @@ pub fn unless_consumed<'py>(py: Python<'py>, fields: PyResult<Fields<'py>>) -> P
 
 /// Adds `__eq__`, `__repr__` and pickling to a class. Its Rust type must have a method `fields`, and its constructor
 /// must take these fields by name.
-macro_rules! value {
+macro_rules! value_class {
     ($class:ident { $($method:item)* }) => {
         #[pymethods]
         impl $class {
@@ -112,12 +112,12 @@ macro_rules! value {
     };
 }
 
-pub(super) use value;
+pub(super) use value_class;
 
 /// Adds attributes and methods that delegate to those of raft-rs with the same names. The class must have the methods
 /// `read` and `write`. The three blocks list writable attributes, read-only attributes, and methods without arguments
 /// or results.
-macro_rules! passes_on {
+macro_rules! delegate {
     (
         $class:ident {
             $($(#[$doc:meta])* $field:ident, $set:ident($value:ident): $type:ty,)*
@@ -165,4 +165,4 @@ macro_rules! passes_on {
     };
 }
 
-pub(super) use passes_on;
+pub(super) use delegate;

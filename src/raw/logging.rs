@@ -5,11 +5,11 @@ use pyo3::exceptions::PyKeyboardInterrupt;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 
-use crate::python::logging::{of_slog, Loggers};
+use crate::python::logging::{record_from_slog, Loggers};
 
-struct Drain;
+struct PythonDrain;
 
-impl slog::Drain for Drain {
+impl slog::Drain for PythonDrain {
     type Ok = ();
     type Err = slog::Never;
 
@@ -25,13 +25,14 @@ impl slog::Drain for Drain {
         };
         Python::attach(|py| {
             let loggers = LOGGERS.get_or_try_init(py, || Loggers::new(py));
-            let logged = loggers.and_then(|loggers| loggers.handle(py, &of_slog("raw", level, record, values)));
+            let logged =
+                loggers.and_then(|loggers| loggers.handle(py, &record_from_slog("raw", level, record, values)));
             match logged {
                 Ok(()) => {}
                 // Raise KeyboardInterrupt again after raft-rs has returned.
                 Err(error) if error.is_instance_of::<PyKeyboardInterrupt>(py) => {
-                    let again = py.import("_thread").and_then(|thread| thread.call_method0("interrupt_main"));
-                    again.map_or_else(|error| error.write_unraisable(py, None), drop);
+                    let interrupted = py.import("_thread").and_then(|thread| thread.call_method0("interrupt_main"));
+                    interrupted.map_or_else(|error| error.write_unraisable(py, None), drop);
                 }
                 Err(error) => error.write_unraisable(py, None),
             }
@@ -42,5 +43,5 @@ impl slog::Drain for Drain {
 
 /// The logger for a new node.
 pub fn logger() -> slog::Logger {
-    slog::Logger::root(Drain, slog::o!())
+    slog::Logger::root(PythonDrain, slog::o!())
 }

@@ -8,29 +8,29 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyType};
 use raft::eraftpb;
 
+use super::enums::{ConfChangeTransition, ConfChangeType, EntryType, Enumerated, Member, MessageType};
 use super::errors::CodecError;
 use super::fields::shown;
-use super::numbers::{ConfChangeTransition, ConfChangeType, EntryType, Enumerated, Member, MessageType};
 use crate::python::hints::{Bytes, Many};
 
 /// The Python type of a message's field.
 trait Field<'a, Inner>: Sized {
     /// Reads the field.
-    fn of(inner: &'a Inner) -> Self;
+    fn from_inner(inner: &'a Inner) -> Self;
 
     /// Converts a value for the field.
     fn into_inner(self) -> Inner;
 
     /// Whether raft-rs knows all enum values in the field. It panics at unknown ones.
-    fn is_known(_: &Inner) -> bool {
+    fn has_known_values(_: &Inner) -> bool {
         true
     }
 }
 
-macro_rules! same {
+macro_rules! identity_fields {
     ($($type:ty),*) => {$(
         impl Field<'_, $type> for $type {
-            fn of(inner: &$type) -> Self {
+            fn from_inner(inner: &$type) -> Self {
                 inner.clone()
             }
 
@@ -41,10 +41,10 @@ macro_rules! same {
     )*};
 }
 
-same!(u64, i64, bool);
+identity_fields!(u64, i64, bool);
 
 impl Field<'_, Vec<u64>> for Many<u64> {
-    fn of(inner: &Vec<u64>) -> Self {
+    fn from_inner(inner: &Vec<u64>) -> Self {
         Self(inner.clone())
     }
 
@@ -54,7 +54,7 @@ impl Field<'_, Vec<u64>> for Many<u64> {
 }
 
 impl<'a> Field<'a, Vec<u8>> for Bytes<'a> {
-    fn of(inner: &'a Vec<u8>) -> Self {
+    fn from_inner(inner: &'a Vec<u8>) -> Self {
         Self(Cow::Borrowed(inner))
     }
 
@@ -64,7 +64,7 @@ impl<'a> Field<'a, Vec<u8>> for Bytes<'a> {
 }
 
 impl<E: Enumerated> Field<'_, i32> for Member<E> {
-    fn of(inner: &i32) -> Self {
+    fn from_inner(inner: &i32) -> Self {
         Self::new(*inner).unwrap_or_else(Self::first)
     }
 
@@ -72,25 +72,25 @@ impl<E: Enumerated> Field<'_, i32> for Member<E> {
         self.number()
     }
 
-    fn is_known(inner: &i32) -> bool {
+    fn has_known_values(inner: &i32) -> bool {
         Self::new(*inner).is_some()
     }
 }
 
 macro_rules! messages {
     ($(
-        $(#[$about:meta])*
-        $name:ident $([$kept:literal])?: $proto:ty {
+        $(#[$class_doc:meta])*
+        $name:ident $([$freelist:literal])?: $proto:ty {
             $($(#[$doc:meta])* $field:ident ($inner:ident): $type:ty,)*
         }
     )*) => {$(
-        $(#[$about])*
-        #[pyclass(frozen, $(freelist = $kept,)? module = "aioraft.raw", from_py_object)]
+        $(#[$class_doc])*
+        #[pyclass(frozen, $(freelist = $freelist,)? module = "aioraft.raw", from_py_object)]
         #[derive(Clone, Debug, PartialEq)]
         pub struct $name(pub $proto);
 
         impl Field<'_, Vec<$proto>> for Many<$name> {
-            fn of(inner: &Vec<$proto>) -> Self {
+            fn from_inner(inner: &Vec<$proto>) -> Self {
                 Self(inner.iter().cloned().map($name).collect())
             }
 
@@ -98,14 +98,14 @@ macro_rules! messages {
                 self.0.into_iter().map(|one| one.0).collect()
             }
 
-            fn is_known(inner: &Vec<$proto>) -> bool {
-                inner.iter().all($name::knows)
+            fn has_known_values(inner: &Vec<$proto>) -> bool {
+                inner.iter().all($name::has_known_enums)
             }
         }
 
         // Empty messages are omitted, as in raft-rs.
         impl Field<'_, Option<$proto>> for $name {
-            fn of(inner: &Option<$proto>) -> Self {
+            fn from_inner(inner: &Option<$proto>) -> Self {
                 Self(inner.clone().unwrap_or_default())
             }
 
@@ -113,14 +113,14 @@ macro_rules! messages {
                 Some(self.0).filter(|inner| *inner != <$proto>::default())
             }
 
-            fn is_known(inner: &Option<$proto>) -> bool {
-                inner.iter().all($name::knows)
+            fn has_known_values(inner: &Option<$proto>) -> bool {
+                inner.iter().all($name::has_known_enums)
             }
         }
 
         impl $name {
-            fn knows(inner: &$proto) -> bool {
-                $(<$type as Field<'_, _>>::is_known(&inner.$inner))&&*
+            fn has_known_enums(inner: &$proto) -> bool {
+                $(<$type as Field<'_, _>>::has_known_values(&inner.$inner))&&*
             }
         }
 
@@ -152,7 +152,7 @@ macro_rules! messages {
                 $(#[$doc])*
                 #[getter]
                 fn $field(&self) -> $type {
-                    Field::of(&self.0.$inner)
+                    Field::from_inner(&self.0.$inner)
                 }
             )*
 
@@ -167,7 +167,7 @@ macro_rules! messages {
             fn decode(_class: &Bound<'_, PyType>, data: Bytes<'_>) -> PyResult<Self> {
                 let inner = <$proto>::decode(&*data.0)
                     .map_err(|error| CodecError::new_err(format!("this is not a valid {}: {error}", stringify!($name))))?;
-                if !Self::knows(&inner) {
+                if !Self::has_known_enums(&inner) {
                     return Err(CodecError::new_err(format!(
                         "this {} has a type that this version does not know",
                         stringify!($name)
@@ -193,7 +193,7 @@ macro_rules! messages {
                 let default = <$proto>::default();
                 let mut fields = Vec::new();
                 $(if self.0.$inner != default.$inner {
-                    let value: $type = Field::of(&self.0.$inner);
+                    let value: $type = Field::from_inner(&self.0.$inner);
                     fields.push(format!("{}={}", stringify!($field), shown(py, value)?));
                 })*
                 Ok(format!("{}({})", stringify!($name), fields.join(", ")))
@@ -339,7 +339,7 @@ messages! {
 }
 
 /// Sorts the ids of a conf state. raft-rs keeps them in sets.
-pub fn in_order(mut state: eraftpb::ConfState) -> ConfState {
+pub fn sorted_conf_state(mut state: eraftpb::ConfState) -> ConfState {
     for ids in [&mut state.voters, &mut state.learners, &mut state.voters_outgoing, &mut state.learners_next] {
         ids.sort_unstable();
     }
@@ -352,6 +352,6 @@ pub fn are_contiguous(entries: &[eraftpb::Entry], first: u64) -> bool {
 }
 
 /// Converts entries for raft-rs.
-pub fn entries(entries: Many<Entry>) -> Vec<eraftpb::Entry> {
+pub fn unwrap_entries(entries: Many<Entry>) -> Vec<eraftpb::Entry> {
     entries.into_inner()
 }

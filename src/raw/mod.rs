@@ -8,19 +8,19 @@
 //! | [`view`], [`raft_log`] | `Raft` and `RaftLog`: the internal state of a node, for tests and teaching |
 //! | [`progress`], [`quorum`], [`changer`] | the followers' progress, majorities, and membership changes |
 //! | [`storage`] | `MemStorage`, and the adapter for storages in Python |
-//! | [`config`], [`numbers`], [`errors`], [`logging`], [`panics`] | configuration, `IntEnum`s, exceptions, logs, panics |
+//! | [`config`], [`enums`], [`errors`], [`logging`], [`panics`] | configuration, `IntEnum`s, exceptions, logs, panics |
 //!
 //! Python gets no references into raft-rs: values are copied or moved out of it. `Raft` and `RaftLog` keep their
 //! `RawNode`, and read its current state in each call.
 
 pub mod changer;
 pub mod config;
+pub mod enums;
 pub mod errors;
 pub mod fields;
 pub mod logging;
 pub mod messages;
 pub mod node;
-pub mod numbers;
 pub mod panics;
 pub mod progress;
 pub mod quorum;

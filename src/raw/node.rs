@@ -9,17 +9,17 @@ use pyo3::{PyTraverseError, PyVisit};
 use raft::Storage as _;
 
 use super::config;
+use super::enums::{Member, SnapshotStatus};
 use super::errors::{self, ConfChangeError, PanickedError, RawError};
 use super::logging::logger;
-use super::messages::{in_order, ConfChange, ConfChangeV2, ConfState, Message, Snapshot};
-use super::numbers::{Member, SnapshotStatus};
+use super::messages::{sorted_conf_state, ConfChange, ConfChangeV2, ConfState, Message, Snapshot};
 use super::panics::catch_panic;
 use super::ready::{LightReady, Ready, Status};
-use super::storage::{EntriesContext, Store};
+use super::storage::{EntriesContext, StorageAdapter};
 use super::view::Raft;
 use crate::python::hints::{Bytes, RawConfig, RawStorage};
 
-fn panicked(text: String, cause: Option<PyErr>) -> PyErr {
+fn panicked_error(text: String, cause: Option<PyErr>) -> PyErr {
     let error = PanickedError::new_err(text);
     Python::attach(|py| error.set_cause(py, cause));
     error
@@ -28,17 +28,17 @@ fn panicked(text: String, cause: Option<PyErr>) -> PyErr {
 /// A membership change, in either format.
 pub enum Change {
     /// A change of one member.
-    One(ConfChange),
+    V1(ConfChange),
     /// A change of any number of members.
-    Several(ConfChangeV2),
+    V2(ConfChangeV2),
 }
 
 impl FromPyObject<'_, '_> for Change {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
-        let one = object.extract::<ConfChange>().map(Self::One);
-        one.or_else(|_| object.extract::<ConfChangeV2>().map(Self::Several)).map_err(|_| {
+        let v1 = object.extract::<ConfChange>().map(Self::V1);
+        v1.or_else(|_| object.extract::<ConfChangeV2>().map(Self::V2)).map_err(|_| {
             PyTypeError::new_err(format!(
                 "a ConfChange or ConfChangeV2 is wanted, not {}; `decode` of these classes reads one from an entry's data",
                 object.get_type()
@@ -57,11 +57,11 @@ impl FromPyObject<'_, '_> for Change {
 /// storage, as after a crash. A node is not for use by several threads at the same time.
 #[pyclass(module = "aioraft.raw")]
 pub struct RawNode {
-    node: raft::RawNode<Store>,
+    node: raft::RawNode<StorageAdapter>,
     /// Identifies this object, so that a `Ready` of another node is refused.
-    number: u64,
+    instance_id: u64,
     /// The range of election timeouts in ticks. The end is not included.
-    pub timeouts: (usize, usize),
+    pub election_timeout_range: (usize, usize),
     /// The number of the outstanding `Ready`: Python has taken it, and has not passed it to an `advance` method yet.
     outstanding: Option<u64>,
     /// Why the node cannot be used any more.
@@ -69,7 +69,7 @@ pub struct RawNode {
 }
 
 impl RawNode {
-    fn check(&self) -> PyResult<()> {
+    fn check_not_failed(&self) -> PyResult<()> {
         match &self.failure {
             None => Ok(()),
             Some(failure) => Err(PanickedError::new_err(format!(
@@ -79,10 +79,10 @@ impl RawNode {
     }
 
     /// Calls raft-rs, even while a `Ready` is outstanding.
-    pub fn write<T>(&mut self, write: impl FnOnce(&mut raft::RawNode<Store>) -> T) -> PyResult<T> {
-        self.check()?;
+    pub fn write<T>(&mut self, write: impl FnOnce(&mut raft::RawNode<StorageAdapter>) -> T) -> PyResult<T> {
+        self.check_not_failed()?;
         let outcome = catch_panic(|| write(&mut self.node));
-        let raised = self.node.store().take_raised();
+        let raised = self.node.store().take_exceptions();
         if let Some(error) = raised.unknown {
             self.failure = Some(format!("its storage raised {error}"));
             return Err(error);
@@ -90,54 +90,57 @@ impl RawNode {
         outcome.map_err(|panic| {
             let failure = format!("raft-rs has found an invalid state: {panic}");
             self.failure = Some(failure.clone());
-            panicked(failure, raised.known)
+            panicked_error(failure, raised.known)
         })
     }
 
     /// Raises ValueError while a `Ready` is outstanding, because a change of the node would invalidate it.
-    fn check_done(&self) -> PyResult<()> {
-        self.check()?;
+    fn check_no_outstanding_ready(&self) -> PyResult<()> {
+        self.check_not_failed()?;
         self.outstanding.map_or(Ok(()), |number| {
             Err(PyValueError::new_err(format!("Ready {number} is not done: give it to `advance` first")))
         })
     }
 
     /// Calls raft-rs, but not while a `Ready` is outstanding.
-    fn change<T>(&mut self, write: impl FnOnce(&mut raft::RawNode<Store>) -> T) -> PyResult<T> {
-        self.check_done()?;
+    fn change<T>(&mut self, write: impl FnOnce(&mut raft::RawNode<StorageAdapter>) -> T) -> PyResult<T> {
+        self.check_no_outstanding_ready()?;
         self.write(write)
     }
 
     /// As [`Self::change`], for calls that can fail.
-    fn try_change<T>(&mut self, write: impl FnOnce(&mut raft::RawNode<Store>) -> raft::Result<T>) -> PyResult<T> {
-        self.change(write)?.map_err(errors::of)
+    fn try_change<T>(
+        &mut self,
+        write: impl FnOnce(&mut raft::RawNode<StorageAdapter>) -> raft::Result<T>,
+    ) -> PyResult<T> {
+        self.change(write)?.map_err(errors::to_py)
     }
 
     /// Reads the state of raft-rs.
-    pub fn read<T>(&self, read: impl FnOnce(&raft::RawNode<Store>) -> T) -> PyResult<T> {
-        self.check()?;
+    pub fn read<T>(&self, read: impl FnOnce(&raft::RawNode<StorageAdapter>) -> T) -> PyResult<T> {
+        self.check_not_failed()?;
         let outcome = catch_panic(|| read(&self.node));
-        let raised = self.node.store().take_raised();
+        let raised = self.node.store().take_exceptions();
         match raised.unknown {
             Some(error) => Err(error),
             None => outcome.map_err(|panic| {
-                panicked(format!("raft-rs found an invalid state when it was asked: {panic}"), raised.known)
+                panicked_error(format!("raft-rs found an invalid state when it was asked: {panic}"), raised.known)
             }),
         }
     }
 
-    fn take(&mut self, ready: &Bound<'_, Ready>) -> PyResult<raft::Ready> {
-        self.check()?;
+    fn take_ready(&mut self, ready: &Bound<'_, Ready>) -> PyResult<raft::Ready> {
+        self.check_not_failed()?;
         let mut ready = ready.try_borrow_mut()?;
         let (node, number) = ready.origin()?;
-        if node != self.number {
+        if node != self.instance_id {
             return Err(PyValueError::new_err("this is another node's Ready, or a copy"));
         }
         if self.outstanding != Some(number) {
             return Err(PyValueError::new_err(format!("Ready {number} is not the last one")));
         }
         if let Some(last) = ready.last_index {
-            let stored = self.read(|node| node.store().last_index())?.map_err(errors::of)?;
+            let stored = self.read(|node| node.store().last_index())?.map_err(errors::to_py)?;
             if stored < last {
                 return Err(PyValueError::new_err(format!(
                     "the storage ends at {stored}, and this Ready at {last}: store its entries and snapshot first"
@@ -153,21 +156,21 @@ impl RawNode {
 impl RawNode {
     #[new]
     fn new(config: RawConfig<'_, '_>, storage: RawStorage<'_, '_>) -> PyResult<Self> {
-        static NUMBERS: AtomicU64 = AtomicU64::new(1);
+        static NEXT_INSTANCE_ID: AtomicU64 = AtomicU64::new(1);
         let config = config::read(&config)?;
-        let store = Store::new(&storage.0);
-        let raised = Arc::clone(&store.raised);
+        let store = StorageAdapter::new(&storage.0);
+        let raised = Arc::clone(&store.exceptions);
         let outcome = catch_panic(|| raft::RawNode::new(&config, store, &logger()));
         let raised = std::mem::take(&mut *raised.lock());
         if let Some(error) = raised.unknown {
             return Err(error);
         }
-        let started =
-            outcome.map_err(|panic| panicked(format!("a node cannot start from this storage: {panic}"), raised.known));
-        let node = started?.map_err(errors::of)?;
-        let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
+        let started = outcome
+            .map_err(|panic| panicked_error(format!("a node cannot start from this storage: {panic}"), raised.known));
+        let node = started?.map_err(errors::to_py)?;
+        let instance_id = NEXT_INSTANCE_ID.fetch_add(1, Ordering::Relaxed);
         let timeouts = (config.min_election_tick(), config.max_election_tick());
-        Ok(Self { node, number, timeouts, outstanding: None, failure: None })
+        Ok(Self { node, instance_id, election_timeout_range: timeouts, outstanding: None, failure: None })
     }
 
     /// The internal state, which tests can also change.
@@ -214,8 +217,8 @@ impl RawNode {
     fn propose_conf_change(&mut self, change: Change, context: Option<Bytes<'_>>) -> PyResult<()> {
         let context = context.unwrap_or_default().0.into_owned();
         self.try_change(|node| match change {
-            Change::One(change) => node.propose_conf_change(context, change.0),
-            Change::Several(change) => node.propose_conf_change(context, change.0),
+            Change::V1(change) => node.propose_conf_change(context, change.0),
+            Change::V2(change) => node.propose_conf_change(context, change.0),
         })
     }
 
@@ -233,10 +236,10 @@ impl RawNode {
             ));
         }
         let state = self.write(|node| match &change {
-            Change::One(change) => node.apply_conf_change(&change.0),
-            Change::Several(change) => node.apply_conf_change(&change.0),
+            Change::V1(change) => node.apply_conf_change(&change.0),
+            Change::V2(change) => node.apply_conf_change(&change.0),
         })?;
-        state.map(in_order).map_err(errors::of)
+        state.map(sorted_conf_state).map_err(errors::to_py)
     }
 
     /// Process a message from another node. Raises `StepLocalMessageError` for types that nodes never send each other,
@@ -255,29 +258,29 @@ impl RawNode {
     fn ready(&mut self, py: Python<'_>) -> PyResult<Ready> {
         let ready = self.change(raft::RawNode::ready)?;
         self.outstanding = Some(ready.number());
-        Ready::of(py, ready, self.number)
+        Ready::from_raft(py, ready, self.instance_id)
     }
 
     /// Report that `ready` is stored and its `committed_entries` are applied. Returns further work: a commit index to
     /// store, messages to send and entries to apply. When that is done, call `advance_apply`. Raises ValueError if the
     /// storage lacks the entries.
     fn advance(&mut self, py: Python<'_>, ready: &Bound<'_, Ready>) -> PyResult<LightReady> {
-        let ready = self.take(ready)?;
-        LightReady::of(py, self.write(|node| node.advance(ready))?)
+        let ready = self.take_ready(ready)?;
+        LightReady::from_raft(py, self.write(|node| node.advance(ready))?)
     }
 
     /// Report that `ready` is stored, but its `committed_entries` are not applied yet. When they are, call
     /// `advance_apply` or `advance_apply_to`.
     fn advance_append(&mut self, py: Python<'_>, ready: &Bound<'_, Ready>) -> PyResult<LightReady> {
-        let ready = self.take(ready)?;
-        LightReady::of(py, self.write(|node| node.advance_append(ready))?)
+        let ready = self.take_ready(ready)?;
+        LightReady::from_raft(py, self.write(|node| node.advance_append(ready))?)
     }
 
     /// Report that the storage can return the entries of `ready`, but has not synced them yet. When it has, call
     /// `on_persist_ready`, in the order of the `Ready`s, and only then send `persisted_messages`. Report applied
     /// entries as after `advance_append`.
     fn advance_append_async(&mut self, ready: &Bound<'_, Ready>) -> PyResult<()> {
-        let ready = self.take(ready)?;
+        let ready = self.take_ready(ready)?;
         self.write(|node| node.advance_append_async(ready))
     }
 
@@ -339,7 +342,7 @@ impl RawNode {
     /// that call.
     fn on_entries_fetched(&mut self, context: &Bound<'_, EntriesContext>) -> PyResult<()> {
         // The context can be used only once. A refused call must not consume it.
-        self.check_done()?;
+        self.check_no_outstanding_ready()?;
         let context = context.get().take()?;
         self.write(|node| node.on_entries_fetched(context))
     }

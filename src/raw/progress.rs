@@ -7,15 +7,15 @@ use pyo3::prelude::*;
 
 use super::changer::ConfigChange;
 use super::config::check_inflight;
+use super::enums::{Member, ProgressState, VoteResult};
 use super::errors::PanickedError;
 use super::fields::Fields;
-use super::messages::{in_order, ConfState};
-use super::numbers::{Member, ProgressState, VoteResult};
+use super::messages::{sorted_conf_state, ConfState};
 use super::panics::catch_panic;
 use crate::python::hints::Many;
 
 /// Converts a panic of raft-rs in a call that belongs to no node into `PanickedError`.
-pub fn panic_error<T>(outcome: Result<T, String>) -> PyResult<T> {
+pub fn map_panic<T>(outcome: Result<T, String>) -> PyResult<T> {
     outcome.map_err(|panic| PanickedError::new_err(format!("raft-rs refuses this: {panic}")))
 }
 
@@ -53,18 +53,18 @@ impl Inflights {
         if self.0.full() {
             return Err(PyValueError::new_err("no more messages may be in flight: check `full` first"));
         }
-        panic_error(catch_panic(|| self.0.add(index)))
+        map_panic(catch_panic(|| self.0.add(index)))
     }
 
     /// Remove the messages up to `index`, because they have arrived.
     #[pyo3(signature = (index: "int"))]
     fn free_to(&mut self, index: u64) -> PyResult<()> {
-        panic_error(catch_panic(|| self.0.free_to(index)))
+        map_panic(catch_panic(|| self.0.free_to(index)))
     }
 
     /// Remove the first message, because it has arrived.
     fn free_first_one(&mut self) -> PyResult<()> {
-        panic_error(catch_panic(|| self.0.free_first_one()))
+        map_panic(catch_panic(|| self.0.free_first_one()))
     }
 
     /// Remove all messages.
@@ -76,7 +76,7 @@ impl Inflights {
     #[pyo3(signature = (cap: "int"))]
     fn set_cap(&mut self, cap: usize) -> PyResult<()> {
         check_inflight(cap)?;
-        panic_error(catch_panic(|| self.0.set_cap(cap)))
+        map_panic(catch_panic(|| self.0.set_cap(cap)))
     }
 
     /// The internal representation.
@@ -243,7 +243,7 @@ fields! {
             return Err(PyValueError::new_err("nothing may be sent to this member now: check `is_paused` first"));
         }
         check_has_successor(&[index])?;
-        panic_error(catch_panic(|| self.0.update_state(index)))
+        map_panic(catch_panic(|| self.0.update_state(index)))
     }
 
     /// Whether nothing may be sent to the member.
@@ -296,7 +296,7 @@ impl ProgressTracker {
     /// The members.
     #[getter]
     fn conf_state(&self) -> ConfState {
-        in_order(self.0.conf().to_conf_state())
+        sorted_conf_state(self.0.conf().to_conf_state())
     }
 
     /// A copy of each member's progress, by id.
@@ -339,7 +339,7 @@ impl ProgressTracker {
     /// Return how many members have granted their vote, how many have refused it, and the result.
     fn tally_votes(&self) -> (usize, usize, Member<VoteResult>) {
         let (granted, rejected, result) = self.0.tally_votes();
-        (granted, rejected, VoteResult::of(result))
+        (granted, rejected, VoteResult::from_raft(result))
     }
 
     /// Return whether these members are a quorum.

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use pyo3::prelude::*;
 
-use super::numbers::{Member, VoteResult};
+use super::enums::{Member, VoteResult};
 use crate::python::hints::Many;
 
 type Acked = BTreeMap<u64, u64>;
 
-fn committed(config: &raft::MajorityConfig, acked: &Acked, groups: Option<&Acked>) -> (u64, bool) {
+fn compute_committed_index(config: &raft::MajorityConfig, acked: &Acked, groups: Option<&Acked>) -> (u64, bool) {
     let progress = acked.iter().map(|(id, index)| {
         let mut progress = raft::Progress::new(0, 0);
         progress.matched = *index;
@@ -19,7 +19,7 @@ fn committed(config: &raft::MajorityConfig, acked: &Acked, groups: Option<&Acked
     config.committed_index(groups.is_some(), &progress.collect::<HashMap<_, _, _>>())
 }
 
-fn config(voters: &BTreeSet<u64>) -> raft::MajorityConfig {
+fn to_raft_config(voters: &BTreeSet<u64>) -> raft::MajorityConfig {
     raft::MajorityConfig::new(voters.iter().copied().collect())
 }
 
@@ -47,13 +47,13 @@ impl MajorityConfig {
     /// the index as well.
     #[pyo3(signature = (acked: "dict[int, int]", groups: "dict[int, int] | None" = None))]
     fn committed_index(&self, acked: Acked, groups: Option<Acked>) -> u64 {
-        committed(&config(&self.0), &acked, groups.as_ref()).0
+        compute_committed_index(&to_raft_config(&self.0), &acked, groups.as_ref()).0
     }
 
     /// Return the result of these votes.
     #[pyo3(signature = (votes: "dict[int, bool]"))]
     fn vote_result(&self, votes: BTreeMap<u64, bool>) -> Member<VoteResult> {
-        VoteResult::of(config(&self.0).vote_result(|id| votes.get(&id).copied()))
+        VoteResult::from_raft(to_raft_config(&self.0).vote_result(|id| votes.get(&id).copied()))
     }
 
     /// For pickle and copy.
@@ -112,7 +112,8 @@ impl JointConfig {
     /// Return the highest index that both majorities have. See `MajorityConfig.committed_index`.
     #[pyo3(signature = (acked: "dict[int, int]", groups: "dict[int, int] | None" = None))]
     fn committed_index(&self, acked: Acked, groups: Option<Acked>) -> u64 {
-        let index = |half: &MajorityConfig| committed(&config(&half.0), &acked, groups.as_ref()).0;
+        let index =
+            |half: &MajorityConfig| compute_committed_index(&to_raft_config(&half.0), &acked, groups.as_ref()).0;
         index(&self.incoming).min(index(&self.outgoing))
     }
 

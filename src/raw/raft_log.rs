@@ -6,13 +6,13 @@ use pyo3::{PyTraverseError, PyVisit};
 use raft::GetEntriesContext;
 
 use super::errors;
-use super::fields::{passes_on, Fields};
+use super::fields::{delegate, Fields};
 use super::messages::{self, Entry, Snapshot};
 use super::node::RawNode;
-use super::storage::Store;
+use super::storage::StorageAdapter;
 use crate::python::hints::Many;
 
-type Inner = raft::RaftLog<Store>;
+type Inner = raft::RaftLog<StorageAdapter>;
 
 /// The current log of a node. Methods raise `CompactedError` and `UnavailableError` for entries that it does not have.
 #[pyclass(frozen, module = "aioraft.raw")]
@@ -28,11 +28,11 @@ impl RaftLog {
     }
 }
 
-fn shown(entries: Vec<raft::eraftpb::Entry>) -> Vec<Entry> {
+fn wrap_entries(entries: Vec<raft::eraftpb::Entry>) -> Vec<Entry> {
     entries.into_iter().map(Entry).collect()
 }
 
-passes_on! {
+delegate! {
     RaftLog {
         /// The highest index that is known to be committed.
         committed, set_committed(index): u64,
@@ -67,7 +67,7 @@ passes_on! {
             let raft::Unstable { snapshot, entries, entries_size, offset, .. } = log.unstable();
             Unstable {
                 snapshot: snapshot.clone().map(Snapshot),
-                entries: shown(entries.clone()),
+                entries: wrap_entries(entries.clone()),
                 entries_size: *entries_size,
                 offset: *offset,
             }
@@ -77,7 +77,7 @@ passes_on! {
     /// Return the term of the entry at `index`, or 0 if there is none.
     #[pyo3(signature = (index: "int"))]
     fn term(&self, py: Python<'_>, index: u64) -> PyResult<u64> {
-        self.read(py, |log| log.term(index))?.map_err(errors::of)
+        self.read(py, |log| log.term(index))?.map_err(errors::to_py)
     }
 
     /// Return whether the entry at `index` has this term. Then all earlier entries match as well (section 5.3 of the
@@ -98,7 +98,7 @@ passes_on! {
     #[pyo3(signature = (low: "int", max_size: "int | None" = None))]
     fn entries(&self, py: Python<'_>, low: u64, max_size: Option<u64>) -> PyResult<Vec<Entry>> {
         let found = self.read(py, |log| log.entries(low, max_size, GetEntriesContext::empty(false)))?;
-        found.map(shown).map_err(errors::of)
+        found.map(wrap_entries).map_err(errors::to_py)
     }
 
     /// Return the entries from `low` up to, but not including, `high`. Raises ValueError if `low` is greater than
@@ -109,28 +109,28 @@ passes_on! {
             return Err(PyValueError::new_err(format!("slice({low}, {high}): low is greater than high")));
         }
         if high > self.last_index(py)?.saturating_add(1) {
-            return Err(errors::of(raft::StorageError::Unavailable.into()));
+            return Err(errors::to_py(raft::StorageError::Unavailable.into()));
         }
         let found = self.read(py, |log| log.slice(low, high, max_size, GetEntriesContext::empty(false)))?;
-        found.map(shown).map_err(errors::of)
+        found.map(wrap_entries).map_err(errors::to_py)
     }
 
     /// Return all entries.
     fn all_entries(&self, py: Python<'_>) -> PyResult<Vec<Entry>> {
         let found = self.read(py, |log| log.entries(log.first_index(), None, GetEntriesContext::empty(false)))?;
-        found.map(shown).map_err(errors::of)
+        found.map(wrap_entries).map_err(errors::to_py)
     }
 
     /// Return the entries to apply next: committed and durable, but not applied.
     #[pyo3(signature = (max_size: "int | None" = None))]
     fn next_entries(&self, py: Python<'_>, max_size: Option<u64>) -> PyResult<Vec<Entry>> {
-        self.read(py, |log| shown(log.next_entries(max_size).unwrap_or_default()))
+        self.read(py, |log| wrap_entries(log.next_entries(max_size).unwrap_or_default()))
     }
 
     /// Return the index of the first of these entries that the log does not have, or has with another term; 0 if it has
     /// all.
     fn find_conflict(&self, py: Python<'_>, entries: Many<Entry>) -> PyResult<u64> {
-        let entries = messages::entries(entries);
+        let entries = messages::unwrap_entries(entries);
         self.read(py, |log| log.find_conflict(&entries))
     }
 
@@ -143,12 +143,12 @@ passes_on! {
     /// Return a snapshot for node `to` whose index is at least `request_index`.
     #[pyo3(signature = (request_index: "int" = 0, to: "int" = 0))]
     fn snapshot(&self, py: Python<'_>, request_index: u64, to: u64) -> PyResult<Snapshot> {
-        self.read(py, |log| log.snapshot(request_index, to))?.map(Snapshot).map_err(errors::of)
+        self.read(py, |log| log.snapshot(request_index, to))?.map(Snapshot).map_err(errors::to_py)
     }
 
     /// Append entries, which replace all entries from the first one's index on. Returns the log's last index.
     fn append(&self, py: Python<'_>, entries: Many<Entry>) -> PyResult<u64> {
-        let entries = messages::entries(entries);
+        let entries = messages::unwrap_entries(entries);
         check_contiguous(&entries)?;
         self.write(py, |log| log.append(&entries))
     }
@@ -165,7 +165,7 @@ passes_on! {
         committed: u64,
         entries: Many<Entry>,
     ) -> PyResult<Option<(u64, u64)>> {
-        let entries = messages::entries(entries);
+        let entries = messages::unwrap_entries(entries);
         check_contiguous(&entries)?;
         self.write(py, |log| log.maybe_append(index, term, committed, &entries))
     }

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 
+use super::enums::{Member, StateRole};
 use super::errors::ConsumedError;
-use super::fields::{unless_consumed, value, Fields};
+use super::fields::{unless_consumed, value_class, Fields};
 use super::messages::{Entry, HardState, Message, Snapshot};
-use super::numbers::{Member, StateRole};
 use super::progress::Progress;
 use crate::python::hints::{Bytes, Many, TupleOf};
 
@@ -37,7 +37,7 @@ impl SoftState {
     }
 }
 
-value! {
+value_class! {
     SoftState {
         #[new]
         #[pyo3(signature = (*, leader_id = 0, raft_state = None))]
@@ -64,7 +64,7 @@ impl ReadState {
     }
 }
 
-value! {
+value_class! {
     ReadState {
         #[new]
         #[pyo3(signature = (*, index = 0, request_ctx = None))]
@@ -161,7 +161,7 @@ pub struct LightReady {
 
 impl LightReady {
     /// Moves everything out of raft-rs' value.
-    pub fn of(py: Python<'_>, mut light: raft::LightReady) -> PyResult<Self> {
+    pub fn from_raft(py: Python<'_>, mut light: raft::LightReady) -> PyResult<Self> {
         Ok(Self {
             commit_index: light.commit_index(),
             committed_entries: entries(py, light.take_committed_entries())?,
@@ -175,7 +175,7 @@ impl LightReady {
     }
 }
 
-value! {
+value_class! {
     LightReady {
         #[new]
         #[pyo3(signature = (*, commit_index = None, committed_entries = None, messages = None))]
@@ -213,7 +213,7 @@ value! {
 
 struct Content {
     /// The value for raft-rs' `advance`; `None` in a `Ready` that Python has created.
-    rest: Option<raft::Ready>,
+    inner: Option<raft::Ready>,
     number: u64,
     soft_state: Option<SoftState>,
     hard_state: Option<HardState>,
@@ -241,7 +241,7 @@ pub struct Ready {
 
 impl Ready {
     /// Moves everything out of raft-rs' value.
-    pub fn of(py: Python<'_>, mut ready: raft::Ready, node: u64) -> PyResult<Self> {
+    pub fn from_raft(py: Python<'_>, mut ready: raft::Ready, node: u64) -> PyResult<Self> {
         let snapshot = Some(ready.snapshot()).filter(|snapshot| !snapshot.is_empty());
         let last_entry = ready.entries().last().map(|entry| entry.index);
         let last_index = last_entry.or(snapshot.map(|snapshot| snapshot.get_metadata().index));
@@ -258,7 +258,7 @@ impl Ready {
             persisted_messages: messages(py, ready.take_persisted_messages())?,
             snapshot,
             must_sync: ready.must_sync(),
-            rest: Some(ready),
+            inner: Some(ready),
         };
         Ok(Self { content: Some(content), node, last_index })
     }
@@ -270,11 +270,11 @@ impl Ready {
 
     /// Takes the value for raft-rs. This works once.
     pub fn take(&mut self) -> PyResult<raft::Ready> {
-        self.content.take().and_then(|content| content.rest).ok_or_else(consumed)
+        self.content.take().and_then(|content| content.inner).ok_or_else(consumed_error)
     }
 
     fn content(&self) -> PyResult<&Content> {
-        self.content.as_ref().ok_or_else(consumed)
+        self.content.as_ref().ok_or_else(consumed_error)
     }
 
     fn fields<'py>(&self, py: Python<'py>) -> PyResult<Fields<'py>> {
@@ -288,11 +288,11 @@ impl Ready {
     }
 }
 
-fn consumed() -> PyErr {
+fn consumed_error() -> PyErr {
     ConsumedError::new_err("this Ready was passed back to its node: read its attributes before that")
 }
 
-value! {
+value_class! {
     Ready {
         #[new]
         #[pyo3(signature = (*, number = 0, soft_state = None, hard_state = None, read_states = None, entries = None,
@@ -313,7 +313,7 @@ value! {
             must_sync: bool,
         ) -> PyResult<Self> {
             let content = Content {
-                rest: None,
+                inner: None,
                 number,
                 soft_state,
                 hard_state,

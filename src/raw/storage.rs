@@ -15,47 +15,47 @@ use crate::python::exit::PythonCall;
 use crate::python::hints::Many;
 
 /// The adapter through which raft-rs uses a storage.
-pub struct Store {
+pub struct StorageAdapter {
     /// The Python object.
     pub object: Py<PyAny>,
     /// The object's content if it is a `MemStorage`, so that raft-rs can read it without calls into Python.
     memory: Option<Memory>,
     /// The storage's exceptions. Shared, so that `RawNode::new` can read them even if raft-rs has dropped this adapter.
-    pub raised: Arc<Mutex<Raised>>,
+    pub exceptions: Arc<Mutex<StorageExceptions>>,
 }
 
 /// Exceptions of a storage in Python, which raft-rs cannot pass on.
 #[derive(Default)]
-pub struct Raised {
+pub struct StorageExceptions {
     /// The first exception that matches no `StorageError` of raft-rs.
     pub unknown: Option<PyErr>,
     /// The last exception that matches a `StorageError`. It may be the cause of a panic.
     pub known: Option<PyErr>,
 }
 
-impl Store {
+impl StorageAdapter {
     /// The adapter for any object. A missing method causes an error only when raft-rs calls that method.
     pub fn new(object: &Bound<'_, PyAny>) -> Self {
         let memory = object.cast::<MemStorage>().ok().map(|storage| storage.get().0.clone());
-        Self { object: object.clone().unbind(), memory, raised: Arc::default() }
+        Self { object: object.clone().unbind(), memory, exceptions: Arc::default() }
     }
 
     /// Takes the exceptions that the storage has raised since the last call.
-    pub fn take_raised(&self) -> Raised {
+    pub fn take_exceptions(&self) -> StorageExceptions {
         if self.memory.is_some() {
-            return Raised::default();
+            return StorageExceptions::default();
         }
-        std::mem::take(&mut self.raised.lock())
+        std::mem::take(&mut self.exceptions.lock())
     }
 
     fn call<T>(&self, work: impl FnOnce(&Bound<'_, PyAny>) -> PyResult<T>) -> raft::Result<T> {
         let _call = PythonCall::begin();
         Python::attach(|py| {
             work(self.object.bind(py)).map_err(|error| {
-                let known = errors::known_to_raft(py, &error);
+                let known = errors::to_storage_error(py, &error);
                 // This runs Python code, so it must not hold the lock.
                 let text = error.to_string();
-                let mut raised = self.raised.lock();
+                let mut raised = self.exceptions.lock();
                 match known {
                     Some(_) => raised.known = Some(error),
                     // Later exceptions are consequences of the first one.
@@ -67,7 +67,7 @@ impl Store {
     }
 }
 
-impl raft::Storage for Store {
+impl raft::Storage for StorageAdapter {
     fn initial_state(&self) -> raft::Result<RaftState> {
         if let Some(memory) = &self.memory {
             return memory.initial_state();
@@ -87,12 +87,12 @@ impl raft::Storage for Store {
     ) -> raft::Result<Vec<eraftpb::Entry>> {
         let max_size = max_size.into().filter(|size| *size != NO_LIMIT);
         if let Some(memory) = &self.memory {
-            return entries_of(memory, low, high, max_size, context);
+            return read_memory_entries(memory, low, high, max_size, context);
         }
         self.call(|object| {
             let context = EntriesContext(Mutex::new(Some(context)));
             let found = object.call_method1("entries", (low, high, max_size, context))?.extract::<Many<Entry>>()?;
-            let mut found = messages::entries(found);
+            let mut found = messages::unwrap_entries(found);
             let too_few = found.is_empty() && low < high;
             if !messages::are_contiguous(&found, low) || too_few || found.len() as u64 > high.saturating_sub(low) {
                 let indexes = found.iter().map(|entry| entry.index).take(10).collect::<Vec<_>>();
@@ -129,7 +129,7 @@ impl raft::Storage for Store {
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         match &self.memory {
-            Some(memory) => snapshot_of(memory, request_index, to),
+            Some(memory) => read_memory_snapshot(memory, request_index, to),
             None => {
                 self.call(|object| Ok(object.call_method1("snapshot", (request_index, to))?.extract::<Snapshot>()?.0))
             }
@@ -137,9 +137,9 @@ impl raft::Storage for Store {
     }
 }
 
-/// Reads entries, but checks the range first: raft-rs' storage would panic while it holds its lock, and could not be
-/// used any more.
-fn entries_of(
+/// Reads entries, but checks the range first. For an invalid range, raft-rs' `MemStorage` would panic while it holds
+/// its lock, and could not be used any more.
+fn read_memory_entries(
     memory: &Memory,
     low: u64,
     high: u64,
@@ -158,7 +158,7 @@ fn entries_of(
     memory.entries(low, high, max_size, context)
 }
 
-fn snapshot_of(memory: &Memory, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
+fn read_memory_snapshot(memory: &Memory, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
     let commit = memory.rl().hard_state().commit;
     memory.term(commit)?;
     memory.snapshot(request_index, to)
@@ -212,7 +212,7 @@ impl MemStorage {
 
     /// Return the stored hard state and members.
     fn initial_state(&self) -> PyResult<(HardState, ConfState)> {
-        let state = self.0.initial_state().map_err(errors::of)?;
+        let state = self.0.initial_state().map_err(errors::to_py)?;
         Ok((HardState(state.hard_state), ConfState(state.conf_state)))
     }
 
@@ -227,37 +227,37 @@ impl MemStorage {
         context: Option<&Bound<'_, EntriesContext>>,
     ) -> PyResult<Vec<Entry>> {
         let can_async = context.is_some_and(|context| context.get().can_async());
-        let found = entries_of(&self.0, low, high, max_size, GetEntriesContext::empty(can_async));
-        Ok(found.map_err(errors::of)?.into_iter().map(Entry).collect())
+        let found = read_memory_entries(&self.0, low, high, max_size, GetEntriesContext::empty(can_async));
+        Ok(found.map_err(errors::to_py)?.into_iter().map(Entry).collect())
     }
 
     /// Return the term of the entry at `index`. Raises `CompactedError` and `UnavailableError`.
     #[pyo3(signature = (index: "int"))]
     fn term(&self, index: u64) -> PyResult<u64> {
-        self.0.term(index).map_err(errors::of)
+        self.0.term(index).map_err(errors::to_py)
     }
 
     /// Return the index of the first entry.
     fn first_index(&self) -> PyResult<u64> {
-        self.0.first_index().map_err(errors::of)
+        self.0.first_index().map_err(errors::to_py)
     }
 
     /// Return the index of the last entry. In an empty log this is `first_index() - 1`.
     fn last_index(&self) -> PyResult<u64> {
-        self.0.last_index().map_err(errors::of)
+        self.0.last_index().map_err(errors::to_py)
     }
 
     /// Return a snapshot without data at the commit index, or at `request_index` if that is higher. Raises
     /// `SnapshotTemporarilyUnavailableError` once after `trigger_snapshot_unavailable`.
     #[pyo3(signature = (request_index: "int" = 0, to: "int" = 0))]
     fn snapshot(&self, request_index: u64, to: u64) -> PyResult<Snapshot> {
-        snapshot_of(&self.0, request_index, to).map(Snapshot).map_err(errors::of)
+        read_memory_snapshot(&self.0, request_index, to).map(Snapshot).map_err(errors::to_py)
     }
 
     /// Append entries, which replace all entries from the first one's index on. Raises ValueError for a gap and for
     /// compacted indexes.
     fn append(&self, entries: Many<Entry>) -> PyResult<()> {
-        let entries = messages::entries(entries);
+        let entries = messages::unwrap_entries(entries);
         let Some(first) = entries.first().map(|entry| entry.index) else { return Ok(()) };
         check_has_successor(&[entries.last().map_or(0, |entry| entry.index)])?;
         let (begin, end) = (self.first_index()?, self.last_index()?);
@@ -267,7 +267,7 @@ impl MemStorage {
                  and have consecutive indexes"
             )));
         }
-        self.0.wl().append(&entries).map_err(errors::of)
+        self.0.wl().append(&entries).map_err(errors::to_py)
     }
 
     /// Remove the entries before `index`. Raises ValueError if `index` is after the last entry. The last entry must
@@ -280,13 +280,13 @@ impl MemStorage {
                 "compact({index}): the log ends at {end}, and its last entry stays"
             )));
         }
-        self.0.wl().compact(index).map_err(errors::of)
+        self.0.wl().compact(index).map_err(errors::to_py)
     }
 
     /// Replace the log with a snapshot. Raises `SnapshotOutOfDateError`.
     fn apply_snapshot(&self, snapshot: Snapshot) -> PyResult<()> {
         check_has_successor(&[snapshot.0.get_metadata().index])?;
-        self.0.wl().apply_snapshot(snapshot.0).map_err(errors::of)
+        self.0.wl().apply_snapshot(snapshot.0).map_err(errors::to_py)
     }
 
     /// Store the hard state.

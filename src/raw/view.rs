@@ -8,18 +8,18 @@ use pyo3::prelude::*;
 use pyo3::{PyTraverseError, PyVisit};
 
 use super::config::check_inflight;
+use super::enums::{Member, ReadOnlyOption, StateRole};
 use super::errors;
-use super::fields::passes_on;
-use super::messages::{self, in_order, ConfChangeV2, ConfState, Entry, HardState, Message, Snapshot};
+use super::fields::delegate;
+use super::messages::{self, sorted_conf_state, ConfChangeV2, ConfState, Entry, HardState, Message, Snapshot};
 use super::node::RawNode;
-use super::numbers::{Member, ReadOnlyOption, StateRole};
 use super::progress::{set_progress, Progress, ProgressTracker};
 use super::raft_log::RaftLog;
 use super::ready::{ReadState, SoftState};
-use super::storage::Store;
+use super::storage::StorageAdapter;
 use crate::python::hints::Many;
 
-type Inner = raft::Raft<Store>;
+type Inner = raft::Raft<StorageAdapter>;
 
 /// The context of a read, its read index, and the members that have confirmed it.
 type PendingRead = (Cow<'static, [u8]>, u64, Vec<u64>);
@@ -39,7 +39,7 @@ impl Raft {
     }
 }
 
-passes_on! {
+delegate! {
     Raft {
         /// The latest term that the node has seen.
         term, set_term(value): u64,
@@ -202,22 +202,22 @@ passes_on! {
     fn pending_reads(&self, py: Python<'_>) -> PyResult<Vec<PendingRead>> {
         self.read(py, |raft| {
             let waiting = raft.read_only.read_index_queue.iter();
-            let known = waiting.filter_map(|context| Some((context, raft.read_only.pending_read_index.get(context)?)));
-            let shown = known.map(|(context, read)| {
+            let found = waiting.filter_map(|context| Some((context, raft.read_only.pending_read_index.get(context)?)));
+            let reads = found.map(|(context, read)| {
                 let mut acks = read.acks.iter().copied().collect::<Vec<_>>();
                 acks.sort_unstable();
                 (Cow::Owned(context.clone()), read.index, acks)
             });
-            shown.collect()
+            reads.collect()
         })
     }
 
     #[setter(randomized_election_timeout)]
     fn set_randomized_election_timeout(&self, py: Python<'_>, ticks: usize) -> PyResult<()> {
         let node = self.0.bind(py).try_borrow()?;
-        let (least, most) = node.timeouts;
-        if !(least..most).contains(&ticks) {
-            return Err(PyValueError::new_err(format!("{ticks} ticks: the timeout must be {least} to {}", most - 1)));
+        let (min, max) = node.election_timeout_range;
+        if !(min..max).contains(&ticks) {
+            return Err(PyValueError::new_err(format!("{ticks} ticks: the timeout must be {min} to {}", max - 1)));
         }
         drop(node);
         self.write(py, |raft| raft.set_randomized_election_timeout(ticks))
@@ -255,7 +255,7 @@ passes_on! {
 
     /// Process a message as `RawNode.step` does, but also accept the types that a node sends only to itself.
     fn step(&self, py: Python<'_>, message: &Bound<'_, Message>) -> PyResult<()> {
-        self.write(py, |raft| raft.step(message.get().0.clone()))?.map_err(errors::of)
+        self.write(py, |raft| raft.step(message.get().0.clone()))?.map_err(errors::to_py)
     }
 
     /// Become a follower of `leader_id`, or of no leader if that is 0.
@@ -267,7 +267,7 @@ passes_on! {
     /// Append entries as a leader does, with the next indexes and the current term. Returns False if too much is
     /// uncommitted.
     fn append_entry(&self, py: Python<'_>, entries: Many<Entry>) -> PyResult<bool> {
-        let mut entries = messages::entries(entries);
+        let mut entries = messages::unwrap_entries(entries);
         self.write(py, |raft| raft.append_entry(&mut entries))
     }
 
@@ -325,7 +325,7 @@ passes_on! {
 
     /// Apply a membership change, and return the new members. Raises `ConfChangeError`.
     fn apply_conf_change(&self, py: Python<'_>, change: &Bound<'_, ConfChangeV2>) -> PyResult<ConfState> {
-        self.write(py, |raft| raft.apply_conf_change(&change.get().0))?.map(in_order).map_err(errors::of)
+        self.write(py, |raft| raft.apply_conf_change(&change.get().0))?.map(sorted_conf_state).map_err(errors::to_py)
     }
 
     /// Set the highest number of append messages in flight to node `id`.

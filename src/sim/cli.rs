@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::checkers::linearizable::{shows_too_little, UNDECIDED_PER_MILLE_MAX};
+use super::checkers::linearizable::{are_too_many_undecided, UNDECIDED_PER_MILLE_MAX};
 use super::checkers::Violation;
 use super::clock::SECOND;
 use super::history::{Histories, Judgement};
@@ -41,9 +41,9 @@ pub fn main() -> ExitCode {
     match (arguments.first().map(String::as_str), number(1)) {
         (Some("seeds"), Some(count)) => {
             let first = number(2).unwrap_or_else(new_seed);
-            many(first, count, number(3).map_or(Duration::MAX, Duration::from_secs))
+            run_seeds(first, count, number(3).map_or(Duration::MAX, Duration::from_secs))
         }
-        (Some("seed"), Some(seed)) => one(seed, number(2).map_or(EDITION, |edition| edition as u32)),
+        (Some("seed"), Some(seed)) => run_one_seed(seed, number(2).map_or(EDITION, |edition| edition as u32)),
         (Some("tell"), Some(seed)) => print_transcript(seed, number(2).map_or(EDITION, |edition| edition as u32)),
         (Some("mutants"), _) => mutants(arguments.get(1).map(String::as_str)),
         (Some("judge"), _) if arguments.len() > 1 => judge(&arguments[1..]),
@@ -60,15 +60,15 @@ pub fn new_seed() -> u64 {
 }
 
 /// Runs seeds until one fails, `count` are done, or `time` is over.
-pub fn many(first: u64, count: u64, time: Duration) -> ExitCode {
+pub fn run_seeds(first: u64, count: u64, time: Duration) -> ExitCode {
     println!("sim: seeds {first} to {}", first + count - 1);
     let begin = Instant::now();
     let failed = AtomicBool::new(false);
     let total = Mutex::new((0, RunFigures::default()));
     let failing = Mutex::new(None);
     let last_progress = Mutex::new(begin);
-    let goes_on = |_: &u64| !failed.load(Ordering::Relaxed) && begin.elapsed() <= time;
-    on_all_processors((first..first + count).take_while(goes_on), |seed| {
+    let may_continue = |_: &u64| !failed.load(Ordering::Relaxed) && begin.elapsed() <= time;
+    on_all_processors((first..first + count).take_while(may_continue), |seed| {
         let plan = Plan::new(seed);
         let outcome = run(&plan, false);
         let mut total = total.lock();
@@ -87,7 +87,7 @@ pub fn many(first: u64, count: u64, time: Duration) -> ExitCode {
     let took = begin.elapsed().as_secs_f64();
     println!("sim: {seeds} seeds in {took:.1} s ({:.0} a minute), {figures}", seeds as f64 * 60.0 / took);
     match failing.into_inner() {
-        None if shows_too_little(figures.undecided, figures.histories) => {
+        None if are_too_many_undecided(figures.undecided, figures.histories) => {
             println!(
                 "\nFAILED: {} of {} histories are undecided; at most {UNDECIDED_PER_MILLE_MAX} of 1000 may be",
                 figures.undecided, figures.histories
@@ -96,20 +96,20 @@ pub fn many(first: u64, count: u64, time: Duration) -> ExitCode {
         }
         None => ExitCode::SUCCESS,
         Some((plan, violation)) => {
-            report(&plan, &violation);
+            report_failure(&plan, &violation);
             ExitCode::FAILURE
         }
     }
 }
 
-fn one(seed: u64, edition: u32) -> ExitCode {
+fn run_one_seed(seed: u64, edition: u32) -> ExitCode {
     let plan = Plan::of_edition(seed, edition);
     let outcome = run(&plan, false);
     println!("sim: seed {seed}, {}", outcome.figures);
     match outcome.violation {
         None => ExitCode::SUCCESS,
         Some(violation) => {
-            report(&plan, &violation);
+            report_failure(&plan, &violation);
             ExitCode::FAILURE
         }
     }
@@ -126,9 +126,9 @@ fn print_transcript(seed: u64, edition: u32) -> ExitCode {
 }
 
 /// Prints how to repeat a failure, and the shortest schedule of faults that still fails.
-fn report(plan: &Plan, violation: &Violation) {
+fn report_failure(plan: &Plan, violation: &Violation) {
     let edition = if plan.edition == EDITION { String::new() } else { format!(" EDITION={}", plan.edition) };
-    println!("\nFAILED: seed {}, commit {}; again with: make sim SEED={}{edition}", plan.seed, commit(), plan.seed);
+    println!("\nFAILED: seed {}, commit {}; again with: make sim SEED={}{edition}", plan.seed, git_commit(), plan.seed);
     println!("{violation}");
     // Shrinking takes a while, so the violation is printed first.
     let (shortest, outcome) = shrink(plan);
@@ -153,7 +153,7 @@ fn report(plan: &Plan, violation: &Violation) {
     }
 }
 
-fn commit() -> String {
+fn git_commit() -> String {
     let output = Command::new("git").args(["describe", "--always", "--dirty", "--abbrev=12"]).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned());
     text.ok().filter(|text| !text.is_empty()).unwrap_or_else(|| "unknown".into())
@@ -189,12 +189,12 @@ fn judge(files: &[String]) -> ExitCode {
     if !undecided.is_empty() {
         println!("undecided: {undecided:?}; at most {UNDECIDED_PER_MILLE_MAX} of 1000 may be");
     }
-    let shows_nothing = histories == 0 || shows_too_little(undecided.len() as u64, histories);
-    ExitCode::from(u8::from(!wrong.is_empty() || shows_nothing))
+    let is_inconclusive = histories == 0 || are_too_many_undecided(undecided.len() as u64, histories);
+    ExitCode::from(u8::from(!wrong.is_empty() || is_inconclusive))
 }
 
-/// Returns how many seeds it takes to find this bug, and the checker that finds it. If `by` names a checker, no other
-/// one counts.
+/// Returns how many seeds it takes to find this bug, and the checker that finds it. If `by` names a checker, violations
+/// that other checkers find are ignored.
 pub fn find_mutant(mutant: Mutant, by: Option<&str>, seeds: u64) -> Option<(u64, &'static str)> {
     mutants::set(Some(mutant));
     let found = (1..=seeds).find_map(|seed| {
@@ -246,16 +246,16 @@ impl RunFigures {
         self.calls += other.calls;
         self.answered += other.answered;
         self.applied += other.applied;
-        self.of_groups += other.of_groups;
+        self.applied_in_groups += other.applied_in_groups;
         self.starts += other.starts;
         self.leaders += other.leaders;
-        self.succeeded += other.succeeded;
+        self.leader_ends_detected += other.leader_ends_detected;
         self.transferred += other.transferred;
         self.changes += other.changes;
         self.joined += other.joined;
-        self.named += other.named;
+        self.joined_by_name += other.joined_by_name;
         self.recovered += other.recovered;
-        self.forgotten += other.forgotten;
+        self.lost_in_recovery += other.lost_in_recovery;
         self.refused += other.refused;
         self.snapshots += other.snapshots;
         self.installed += other.installed;
@@ -266,20 +266,47 @@ impl RunFigures {
         self.repeated += other.repeated;
         self.remote_calls += other.remote_calls;
         self.remote_calls_of_groups += other.remote_calls_of_groups;
-        self.second_copies += other.second_copies;
+        self.resent_commands += other.resent_commands;
         self.expired += other.expired;
         self.histories += other.histories;
         self.undecided += other.undecided;
-        self.worlds += 1;
+        self.runs += 1;
     }
 }
 
 impl std::fmt::Display for RunFigures {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { events, calls, answered, applied, starts, leaders, refused, worlds, .. } = self;
-        let Self { lost, late, repeated, succeeded, transferred, snapshots, installed, restored, compacted, .. } = self;
-        let Self { remote_calls, remote_calls_of_groups, second_copies, expired, of_groups, .. } = self;
-        let Self { histories, undecided, changes, joined, named, recovered, forgotten, .. } = self;
+        let Self { events, calls, answered, applied, starts, leaders, refused, runs: worlds, .. } = self;
+        let Self {
+            lost,
+            late,
+            repeated,
+            leader_ends_detected: succeeded,
+            transferred,
+            snapshots,
+            installed,
+            restored,
+            compacted,
+            ..
+        } = self;
+        let Self {
+            remote_calls,
+            remote_calls_of_groups,
+            resent_commands: second_copies,
+            expired,
+            applied_in_groups: of_groups,
+            ..
+        } = self;
+        let Self {
+            histories,
+            undecided,
+            changes,
+            joined,
+            joined_by_name: named,
+            recovered,
+            lost_in_recovery: forgotten,
+            ..
+        } = self;
         let hours = (worlds * END) as f64 / SECOND as f64 / 3600.0;
         write!(
             f,

@@ -34,15 +34,15 @@ impl Clock {
 
     /// The clocks as a process reads them at `time`.
     pub fn now(&self, time: Time) -> Now {
-        let passed = self.passed(time);
-        Now { boottime_ns: self.boottime_base_ns + passed, wall_ns: self.wall_base_ns + passed }
+        let elapsed = self.elapsed(time);
+        Now { boottime_ns: self.boottime_base_ns + elapsed, wall_ns: self.wall_base_ns + elapsed }
     }
 
     /// The virtual time at which this machine's boottime reaches `boottime_ns`.
     pub fn time_of(&self, boottime_ns: u64) -> Time {
-        let passed = boottime_ns.saturating_sub(self.boottime_base_ns);
+        let elapsed = boottime_ns.saturating_sub(self.boottime_base_ns);
         // One more, because the division rounds down: the clock must have reached that time.
-        scaled(passed, PER_MILLION, self.rate).saturating_add(1)
+        scaled(elapsed, PER_MILLION, self.rate).saturating_add(1)
     }
 
     /// The machine slept, or was moved to another host: its boottime jumps ahead.
@@ -51,21 +51,21 @@ impl Clock {
     }
 
     /// Sets the wall clock forward or back.
-    pub fn set_wall(&mut self, by_ns: i64) {
+    pub fn shift_wall(&mut self, by_ns: i64) {
         self.wall_base_ns = self.wall_base_ns.saturating_add_signed(by_ns);
     }
 
-    /// The machine was rebooted: its boottime starts anew.
+    /// The machine was rebooted: its boottime restarts from a random value.
     pub fn reboot(&mut self, rng: &mut Rng) {
         self.boottime_base_ns = rng.u64(SECOND..1_000_000 * SECOND);
     }
 
-    fn passed(&self, time: Time) -> u64 {
+    fn elapsed(&self, time: Time) -> u64 {
         scaled(time, self.rate, PER_MILLION)
     }
 }
 
-/// `time * by / of`, rounded down, without an overflow of the product.
-fn scaled(time: u64, by: u64, of: u64) -> u64 {
-    (time / of).saturating_mul(by).saturating_add(time % of * by / of)
+/// `time * numerator / denominator`, rounded down, without an overflow of the product.
+fn scaled(time: u64, numerator: u64, denominator: u64) -> u64 {
+    (time / denominator).saturating_mul(numerator).saturating_add(time % denominator * numerator / denominator)
 }

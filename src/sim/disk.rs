@@ -21,7 +21,7 @@ use crate::engine::GroupId;
 use crate::storage::disk::open_simulated;
 #[cfg(feature = "mutants")]
 use crate::storage::disk::power::Power;
-use crate::storage::{memory, GroupState, LogFigures, LogWriter, Opened, StorageError, WriteBatch};
+use crate::storage::{memory, GroupState, LogStats, LogWriter, OpenLog, StorageError, WriteBatch};
 
 /// The contents of a disk that holds write batches.
 #[derive(Clone, Debug, Default)]
@@ -37,8 +37,8 @@ pub struct BatchDisk(Arc<Mutex<DiskContents>>);
 
 impl BatchDisk {
     /// Opens the log. What is recovered becomes durable with the first synced write.
-    pub fn open(&self) -> Result<Opened, StorageError> {
-        let Opened { mut writer, reader, snapshots, .. } = memory::open();
+    pub fn open(&self) -> Result<OpenLog, StorageError> {
+        let OpenLog { mut writer, reader, snapshots, .. } = memory::open();
         let mut groups = BTreeMap::<GroupId, GroupState>::new();
         let mut node_records = BTreeMap::new();
         for batch in &self.0.lock().batches {
@@ -51,8 +51,8 @@ impl BatchDisk {
             node_records.extend(batch.node_records.iter().cloned());
             writer.write(batch.clone())?;
         }
-        let writer = Box::new(Writer { disk: self.clone(), memory: writer, begun: false });
-        Ok(Opened { writer, reader, groups, node_records, snapshots })
+        let writer = Box::new(Writer { disk: self.clone(), memory: writer, has_written: false });
+        Ok(OpenLog { writer, reader, groups, node_records, snapshots })
     }
 
     /// Begins to write a batch: from now on, a power loss may leave it on the disk or not.
@@ -60,7 +60,7 @@ impl BatchDisk {
         self.0.lock().batches.push(batch.clone());
     }
 
-    /// The power fails: of the batches that were not synced, the disk keeps a random number, from the first one on.
+    /// The power fails: the disk keeps a random prefix of the batches that were not synced.
     pub fn lose_power(&self, rng: &mut Rng) {
         let mut contents = self.0.lock();
         let kept = rng.usize(contents.synced..=contents.batches.len());
@@ -87,12 +87,12 @@ impl BatchDisk {
 struct Writer {
     disk: BatchDisk,
     memory: Box<dyn LogWriter>,
-    begun: bool,
+    has_written: bool,
 }
 
 impl LogWriter for Writer {
     fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
-        if !std::mem::replace(&mut self.begun, true) {
+        if !std::mem::replace(&mut self.has_written, true) {
             self.disk.begin(&batch);
         }
         if batch.sync {
@@ -108,8 +108,8 @@ impl LogWriter for Writer {
 
     fn abandon(self: Box<Self>) {}
 
-    fn figures(&self) -> LogFigures {
-        LogFigures::default()
+    fn stats(&self) -> LogStats {
+        LogStats::default()
     }
 }
 
@@ -124,7 +124,7 @@ pub enum Disk {
 
 /// The earlier contents of a disk.
 #[derive(Default)]
-pub enum Copy {
+pub enum DiskCopy {
     /// The batches of a [`BatchDisk`].
     Batches(DiskContents),
     /// The files of a [`FileDisk`].
@@ -137,15 +137,15 @@ pub enum Copy {
 
 impl Disk {
     /// An empty disk.
-    pub fn new(of_files: bool) -> Self {
-        match of_files {
+    pub fn new(has_files: bool) -> Self {
+        match has_files {
             #[cfg(feature = "mutants")]
             true => Self::Files(FileDisk::default()),
             _ => Self::Batches(BatchDisk::default()),
         }
     }
 
-    pub fn open(&mut self) -> Result<Opened, StorageError> {
+    pub fn open(&mut self) -> Result<OpenLog, StorageError> {
         match self {
             Self::Batches(disk) => disk.open(),
             #[cfg(feature = "mutants")]
@@ -174,23 +174,23 @@ impl Disk {
         }
     }
 
-    pub fn copy(&self) -> Copy {
+    pub fn copy(&self) -> DiskCopy {
         match self {
-            Self::Batches(disk) => Copy::Batches(disk.copy()),
+            Self::Batches(disk) => DiskCopy::Batches(disk.copy()),
             #[cfg(feature = "mutants")]
-            Self::Files(disk) => Copy::Files(disk.copy(|_| 0)),
+            Self::Files(disk) => DiskCopy::Files(disk.copy(|_| 0)),
         }
     }
 
     /// Replaces the contents of the disk.
-    pub fn replace(&mut self, copy: Copy) {
+    pub fn replace(&mut self, copy: DiskCopy) {
         *self = match (&*self, copy) {
-            (_, Copy::Batches(contents)) => Self::Batches(BatchDisk(Arc::new(Mutex::new(contents)))),
+            (_, DiskCopy::Batches(contents)) => Self::Batches(BatchDisk(Arc::new(Mutex::new(contents)))),
             #[cfg(feature = "mutants")]
-            (_, Copy::Files(directory)) => Self::Files(FileDisk { directory, power: Power::default() }),
-            (Self::Batches(_), Copy::Empty) => Self::new(false),
+            (_, DiskCopy::Files(directory)) => Self::Files(FileDisk { directory, power: Power::default() }),
+            (Self::Batches(_), DiskCopy::Empty) => Self::new(false),
             #[cfg(feature = "mutants")]
-            (Self::Files(_), Copy::Empty) => Self::new(true),
+            (Self::Files(_), DiskCopy::Empty) => Self::new(true),
         };
     }
 }
@@ -209,7 +209,7 @@ const FILE_BYTES: u64 = 128 << 10;
 
 #[cfg(feature = "mutants")]
 impl FileDisk {
-    fn open(&mut self) -> Result<Opened, StorageError> {
+    fn open(&mut self) -> Result<OpenLog, StorageError> {
         let (opened, power) = open_simulated(&self.directory.0, FILE_BYTES)?;
         self.power = power;
         Ok(opened)
@@ -220,7 +220,7 @@ impl FileDisk {
     fn crash(&mut self, writer: &mut dyn LogWriter, writing: Option<WriteBatch>, power_fails: bool, rng: &mut Rng) {
         // The power fails after a random number of further syncs. A batch takes one sync, and two more if the log
         // begins a new file.
-        self.power.fail(if writing.is_some() { rng.usize(0..3) } else { 0 });
+        self.power.fail_after_syncs(if writing.is_some() { rng.usize(0..3) } else { 0 });
         let tears = power_fails || writing.is_some();
         if let Some(batch) = writing {
             // The process is gone: it does not get the result.
@@ -237,7 +237,9 @@ impl FileDisk {
     fn copy(&self, kept: impl FnMut(usize) -> usize) -> Directory {
         let copy = Directory::default();
         if self.directory.0.exists() {
-            self.power.copy(&self.directory.0, &copy.0, kept).expect("the simulated disks need room for their files");
+            self.power
+                .copy_after_power_loss(&self.directory.0, &copy.0, kept)
+                .expect("the simulated disks need room for their files");
         }
         copy
     }
@@ -342,7 +344,7 @@ mod tests {
 
     /// An entry fills a sixth of a file, so the torn batch is the last in its file or the first in the next one.
     #[test]
-    fn a_real_log_is_torn_while_it_goes_on_to_its_next_file() {
+    fn a_real_log_is_torn_while_it_rotates_to_its_next_file() {
         let large = |index| {
             let mut batch = batch(index, true);
             batch.groups[0].entries[0].data = vec![7; FILE_BYTES as usize / 6];
@@ -376,7 +378,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn a_log_that_lost_its_power_leaves_no_open_file_behind() {
-        let of_simulated = |entry: std::io::Result<std::fs::DirEntry>, directory: &Path| {
+        let is_in_directory = |entry: std::io::Result<std::fs::DirEntry>, directory: &Path| {
             let target = entry.ok().and_then(|entry| std::fs::read_link(entry.path()).ok());
             target.is_some_and(|target| target.starts_with(directory))
         };
@@ -387,10 +389,10 @@ mod tests {
             let Disk::Files(on_files) = &disk else { unreachable!() };
             let directory = on_files.directory.0.clone();
             let open = || std::fs::read_dir("/proc/self/fd").unwrap();
-            assert!(open().any(|entry| of_simulated(entry, &directory)), "else this test shows nothing");
+            assert!(open().any(|entry| is_in_directory(entry, &directory)), "else this test shows nothing");
             disk.crash(writer.as_mut(), Some(batch(2, true)), true, &mut Rng::with_seed(seed));
             drop(writer);
-            assert!(!open().any(|entry| of_simulated(entry, &directory)), "seed {seed}");
+            assert!(!open().any(|entry| is_in_directory(entry, &directory)), "seed {seed}");
         }
     }
 
@@ -405,7 +407,7 @@ mod tests {
         drop(writer);
         disk.replace(copy);
         assert_eq!(disk.open().unwrap().groups[&FIRST_GROUP].last_index, 2);
-        disk.replace(Copy::Empty);
+        disk.replace(DiskCopy::Empty);
         assert!(disk.open().unwrap().groups.is_empty());
     }
 }

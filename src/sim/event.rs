@@ -8,11 +8,11 @@ use super::clock::Time;
 use super::network::MachineId;
 use super::objects::{Answer, Operation};
 use crate::engine::membership::{Change, Membership};
-use crate::engine::{Applied, Cursors, GroupId, NodeId, Token};
+use crate::engine::{AppliedCommand, EngineProgress, GroupId, NodeId, Token};
 
 /// How a call ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum CallOutcome {
     /// With an answer: a proposal was applied at this index, or a read was answered.
     Answered {
         /// `None` for a read.
@@ -35,7 +35,7 @@ pub enum Ended {
 
 /// Why a node stopped, or did not start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stopped {
+pub enum StopReason {
     /// It crashed, as scheduled.
     Crashed,
     /// The application closed it.
@@ -65,30 +65,30 @@ pub enum MachineEvent<'a> {
     /// A snapshot of this index replaces the application's state.
     Restored { index: u64 },
     /// The node stops.
-    Stopped { why: &'a Stopped },
+    Stopped { why: &'a StopReason },
     /// The engine appends entries to its log. `term` is the current term, if the same write contains the hard state.
     Appended { term: Option<u64>, entries: &'a [Entry] },
     /// The node leads in this term, as far as it knows.
     Leads { term: u64 },
     /// The application applies an entry.
-    Applied { applied: &'a Applied },
+    Applied { applied: &'a AppliedCommand },
     /// The application has applied everything up to this index.
-    Reached { through: u64 },
+    AppliedThrough { through: u64 },
     /// A client makes a call.
     Called { call: Token, operation: Operation, deadline: Option<Time> },
-    /// That call ends.
-    CallEnded { call: Token, how: Ended },
+    /// A client's call ends.
+    CallEnded { call: Token, how: CallOutcome },
     /// An application asks for a leadership transfer.
-    CalledForLeader { call: Token, deadline: Option<Time> },
-    /// That call ends: with a new leader, with an error, or because its process has ended (`is_lost`).
-    LeaderCallEnded { call: Token, is_lost: bool },
+    TransferCalled { call: Token, deadline: Option<Time> },
+    /// A call for a transfer ends: with a new leader, with an error, or because its process has ended (`is_lost`).
+    TransferCallEnded { call: Token, is_lost: bool },
     /// An application asks for these membership changes.
-    CalledForChange { call: Token, deadline: Option<Time>, changes: &'a [Change] },
-    /// That call ends.
-    ChangeCallEnded { call: Token, how: &'a ChangeEnded },
+    ChangeCalled { call: Token, deadline: Option<Time>, changes: &'a [Change] },
+    /// A call for a membership change ends.
+    ChangeCallEnded { call: Token, how: &'a ChangeOutcome },
     /// A node that joined by name asks for the removal of this member. If the member `is_healthy`, it has not lost its
     /// disk, and the removal is wrong.
-    Displaces { id: NodeId, is_healthy: bool },
+    RequestsRemoval { id: NodeId, is_healthy: bool },
     /// The term, role or indexes of a node in a formed cluster have changed. The event includes the node's members.
     Members(NodeView<'a>),
     /// A node grants its vote to another one in this term.
@@ -101,41 +101,42 @@ pub enum MachineEvent<'a> {
     GroupRemoval { group: GroupId },
     /// A client proposes a number to a group.
     GroupCalled { group: GroupId, number: u64 },
-    /// That call ends.
-    GroupCallEnded { number: u64, how: Ended },
+    /// A call to a group ends.
+    GroupCallEnded { number: u64, how: CallOutcome },
     /// The application of a group applies a number.
     GroupApplied { group: GroupId, index: u64, number: u64 },
     /// A hash of the state of a group's application after all entries up to `through`.
-    GroupReached { group: GroupId, through: u64, digest: u64 },
+    GroupAppliedThrough { group: GroupId, through: u64, digest: u64 },
     /// A hash of the engine's state after all entries up to `applied`.
     Digest { applied: u64, digest: u64 },
     /// A hash of the application's state after all entries up to `applied`.
     ApplicationDigest { applied: u64, digest: u64 },
     /// `commits()` returned these entries: all after `after`, up to `through`.
-    Commits { after: u64, through: u64, entries: &'a [Applied] },
+    Commits { after: u64, through: u64, entries: &'a [AppliedCommand] },
     /// How much the engine keeps in memory, and how many calls are pending.
-    Held { sizes: &'a crate::engine::Sizes, open_calls: usize },
+    MemoryUsage { sizes: &'a crate::engine::EngineSizes, open_calls: usize },
     /// A leader's record of its followers in this term. Its own log ends at `last`.
-    Follow { term: u64, last: u64, peers: &'a [crate::engine::Follower] },
+    FollowerProgress { term: u64, last: u64, peers: &'a [crate::engine::FollowerIndexes] },
     /// The process or its application was paused, and continues now.
-    WasHeldUp,
+    Resumed,
     /// A link of this machine becomes slow.
     LinkSlows,
     /// An application requests a lock.
-    WantsLock { name: u64 },
+    RequestsLock { name: u64 },
     /// The application holds the lock with this fencing token, and may rely on it up to the time `until`.
     HoldsLock { name: u64, token: u64, until: Time },
     /// The application no longer holds the lock or waits for it.
     LeavesLock { name: u64 },
-    /// The application did not get a lock at once, although only this application requested it (`lockers::UNUSED`).
+    /// The application did not get a lock at once, although no other application requested that lock
+    /// (`lockers::FIRST_SINGLE_USE_LOCK`).
     RefusedLock { name: u64 },
     /// The application has claimed the tick of a timer that was due at this time.
-    Ticked { name: u64, at_ns: u64, token: u64 },
+    ClaimedTick { name: u64, at_ns: u64, token: u64 },
 }
 
 /// How a call for a membership change ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ChangeEnded {
+pub enum ChangeOutcome {
     /// The change took effect at this index, or the members were already as requested.
     Done {
         /// The index of its entry.
@@ -164,12 +165,12 @@ pub enum ChangeEnded {
 pub struct NodeView<'a> {
     pub id: NodeId,
     /// Its term and role, and its commit and applied indexes.
-    pub cursors: Cursors,
+    pub cursors: EngineProgress,
     /// Ticks since its process started.
     pub ticks: u64,
     /// The voters and learners.
     pub conf: &'a ConfState,
-    /// The rest of what it knows about the members.
+    /// The members' addresses, identities and metadata, and the removed ids.
     pub membership: &'a Membership,
 }
 
@@ -188,13 +189,13 @@ pub struct FinalState {
 
 /// The state of the cluster at the end of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Ending {
+pub struct FinalClusterState {
     /// Machines that must have recovered, and the state of their nodes, if they run.
     pub healthy: Vec<(MachineId, Option<FinalState>)>,
     /// Whether enough of them are healthy for the cluster to work.
-    pub recovers: bool,
+    pub must_recover: bool,
     /// Nodes that still run although they were removed and could have learned of it.
-    pub removed_and_runs: Vec<NodeId>,
+    pub removed_but_running: Vec<NodeId>,
     /// Members that joined by name and have no vote.
     pub without_a_vote: Vec<NodeId>,
     /// The groups of each healthy machine: the applied index, and a hash of the state.
@@ -202,7 +203,7 @@ pub struct Ending {
     /// How many replicas each group should have.
     pub replicas: usize,
     /// Groups whose members have lost their majority, although the cluster has not.
-    pub lost: BTreeSet<GroupId>,
+    pub lost_groups: BTreeSet<GroupId>,
     /// Members with a replica of a lost group. They cannot leave it, so their removal waits (rule G2).
     pub in_lost_groups: BTreeSet<NodeId>,
 }

@@ -2,15 +2,15 @@
 
 use super::clock::MS;
 use super::event::MachineEvent;
-use super::network::{MachineId, REMOTES};
-use super::remotes::Wants;
+use super::network::{MachineId, FIRST_REMOTE};
+use super::remotes::RemoteCallKind;
 use super::world::World;
 use crate::engine::GroupId;
 
 impl World {
     /// Chooses the machine among `hosts` to which this client connects next. If the client has no group yet, this also
     /// chooses its group.
-    pub(super) fn host_with_group(&mut self, remote: usize, hosts: &[MachineId]) -> Option<MachineId> {
+    pub(super) fn choose_group_host(&mut self, remote: usize, hosts: &[MachineId]) -> Option<MachineId> {
         let known = self.callers.remotes.all[remote].group;
         let groups_of = |machine: &MachineId| {
             let process = self.machines[*machine].process.as_ref();
@@ -40,14 +40,14 @@ impl World {
         self.trace.note(self.now, &[36, remote as u64, number, group], || {
             format!("remote {remote}: proposes {number} to group {group}, until {deadline:?}")
         });
-        self.report(REMOTES + remote, &MachineEvent::GroupCalled { group, number });
-        self.begin_remote_call(remote, Wants::Number { number }, number.to_le_bytes().to_vec(), deadline);
+        self.report(FIRST_REMOTE + remote, &MachineEvent::GroupCalled { group, number });
+        self.begin_remote_call(remote, RemoteCallKind::Number { number }, number.to_le_bytes().to_vec(), deadline);
     }
 
     /// The group of this client was removed, with its sessions.
     pub(super) fn forget_group(&mut self, remote: usize) {
         let client = &mut self.callers.remotes.all[remote];
         (client.group, client.session) = (None, 0);
-        self.give_up(remote, |_| true);
+        self.abandon_calls(remote, |_| true);
     }
 }

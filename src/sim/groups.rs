@@ -1,5 +1,5 @@
 //! Groups besides the first one, and their clients. A process has an application for each group of which it has a
-//! replica. Clients on all machines create groups by name, propose numbers to them, each once, and sometimes remove a
+//! replica. Clients on all machines create groups by name, propose unique numbers to them, and sometimes remove a
 //! group.
 
 use std::collections::BTreeMap;
@@ -8,11 +8,11 @@ use std::sync::Arc;
 use fastrand::Rng;
 
 use super::clock::{Time, MS, SECOND};
-use super::event::{Ended, MachineEvent};
+use super::event::{CallOutcome, MachineEvent};
 use super::machine::Process;
 use super::network::MachineId;
 use super::plan::{Plan, LAST_CALLS};
-use super::trace::mixed;
+use super::trace::hash_pair;
 use super::world::{ScheduledEvent, World};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::TableAction;
@@ -21,7 +21,7 @@ use crate::port::results::Results;
 use crate::port::{ApplicationAnswer, Completion, Cursor, Proposal};
 
 /// The first token of calls that create and remove groups. Nothing waits for their results.
-const TABLE_CALLS: Token = 1 << 50;
+const FIRST_TABLE_TOKEN: Token = 1 << 50;
 
 /// The pause between two calls on one machine, on average.
 pub const PAUSE: Time = 150 * MS;
@@ -32,7 +32,7 @@ pub const BUSY_PAUSE: Time = 15 * MS;
 /// a slow cluster commits, and then no call ends in time.
 const TABLE_CALLS_MAX: usize = 4;
 
-/// The length of a lull with few calls, and of the time between two lulls.
+/// The length of a lull (a period with few calls), and of the time between two lulls.
 const LULL: Time = 4 * SECOND;
 
 /// The application of one group in one process.
@@ -49,7 +49,7 @@ pub struct GroupApplication {
 
 impl GroupApplication {
     fn digest(&self) -> u64 {
-        self.applied.iter().fold(0, |digest, (index, number)| mixed(digest, mixed(*index, *number)))
+        self.applied.iter().fold(0, |digest, (index, number)| hash_pair(digest, hash_pair(*index, *number)))
     }
 
     /// Its applied index, and a hash of its state.
@@ -61,7 +61,7 @@ impl GroupApplication {
         self.applied.iter().flat_map(|(index, number)| [index.to_le_bytes(), number.to_le_bytes()].concat()).collect()
     }
 
-    fn replace(&mut self, bytes: &[u8]) {
+    fn restore_state(&mut self, bytes: &[u8]) {
         let word = |bytes: &[u8]| bytes.try_into().map(u64::from_le_bytes).expect("an application wrote words");
         self.applied = bytes.chunks(16).map(|pair| (word(&pair[..8]), word(&pair[8..]))).collect();
     }
@@ -69,14 +69,14 @@ impl GroupApplication {
 
 /// The groups of one process.
 #[derive(Default)]
-pub struct OwnGroups {
+pub struct ProcessGroups {
     pub applications: BTreeMap<GroupId, GroupApplication>,
     /// The groups by name.
     names: BTreeMap<String, GroupId>,
     /// Calls since the last round.
     pub inbox: Vec<(GroupId, Proposal)>,
-    /// What the applications have answered since the last round. An empty list only says that there is room for more
-    /// entries.
+    /// What the applications have answered since the last round. An empty list only signals that the application has
+    /// room for more entries.
     pub answers: BTreeMap<GroupId, Vec<ApplicationAnswer>>,
 }
 
@@ -84,30 +84,36 @@ pub struct OwnGroups {
 pub struct GroupClients {
     rng: Rng,
     /// The last number that was proposed, which is also the token of its call.
-    last: u64,
+    last_number: u64,
     /// The machine of each pending proposal to a group.
-    open: BTreeMap<Token, MachineId>,
+    pending: BTreeMap<Token, MachineId>,
     /// The machine of each pending call that creates or removes a group.
-    of_table: BTreeMap<Token, MachineId>,
+    pending_table_calls: BTreeMap<Token, MachineId>,
     /// How many calls to create or remove a group were made.
-    table_calls: u64,
+    table_call_count: u64,
 }
 
 impl GroupClients {
     pub fn new(plan: &Plan) -> Self {
         let rng = Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_0022);
-        Self { rng, last: 0, open: BTreeMap::new(), of_table: BTreeMap::new(), table_calls: 0 }
+        Self {
+            rng,
+            last_number: 0,
+            pending: BTreeMap::new(),
+            pending_table_calls: BTreeMap::new(),
+            table_call_count: 0,
+        }
     }
 
     /// A number that no client has proposed yet.
     pub fn next_number(&mut self) -> u64 {
-        self.last += 1;
-        self.last
+        self.last_number += 1;
+        self.last_number
     }
 
     /// How many calls that create and remove groups are pending on this machine.
     pub fn open_table_calls(&self, machine: MachineId) -> usize {
-        self.of_table.values().filter(|at| **at == machine).count()
+        self.pending_table_calls.values().filter(|at| **at == machine).count()
     }
 }
 
@@ -120,11 +126,11 @@ impl World {
     }
 
     /// A client on this machine makes its next call.
-    pub(super) fn group_client(&mut self, machine: MachineId) {
+    pub(super) fn run_group_client(&mut self, machine: MachineId) {
         if self.now > LAST_CALLS {
             return;
         }
-        // Calls are rare during a lull, so that groups hibernate (rule G3).
+        // Calls are rare during a lull, so that groups rest (rule G3).
         let is_lull = self.now / LULL % 2 == 1;
         let pause = self.plan.group_pause;
         let one_in = if pause < PAUSE { 10_000 } else { 100 };
@@ -142,7 +148,7 @@ impl World {
         match known {
             Some(group) if !removes => {
                 let token = self.callers.group_clients.next_number();
-                self.callers.group_clients.open.insert(token, machine);
+                self.callers.group_clients.pending.insert(token, machine);
                 self.trace.note(self.now, &[50, token, group], || {
                     format!("machine {machine}: proposes {token} to group {group}")
                 });
@@ -164,9 +170,9 @@ impl World {
                 };
                 self.trace.note(self.now, &[51, machine as u64], || format!("machine {machine}: {action:?} ({name})"));
                 let command = Command::of(CommandKind::Group, &action.encode());
-                let token = TABLE_CALLS + self.callers.group_clients.table_calls;
-                self.callers.group_clients.table_calls += 1;
-                self.callers.group_clients.of_table.insert(token, machine);
+                let token = FIRST_TABLE_TOKEN + self.callers.group_clients.table_call_count;
+                self.callers.group_clients.table_call_count += 1;
+                self.callers.group_clients.pending_table_calls.insert(token, machine);
                 process.queues.inbox.proposals.push(Proposal { token, command, deadline_ns });
             }
         }
@@ -175,7 +181,13 @@ impl World {
     }
 
     /// The application of the first group learns that there is another group, and uses it.
-    pub(super) fn use_group(&mut self, machine: MachineId, process: &mut Process, group: GroupId, name: String) {
+    pub(super) fn open_group_application(
+        &mut self,
+        machine: MachineId,
+        process: &mut Process,
+        group: GroupId,
+        name: String,
+    ) {
         self.report(machine, &MachineEvent::GroupAdded { group, name: &name });
         let cursor = Arc::new(Cursor::at(0));
         let (results, takes_snapshots) = (Arc::<Results>::default(), self.plan.takes_snapshots);
@@ -190,7 +202,7 @@ impl World {
     }
 
     /// The application of the first group learns that a group was removed, or has no replica here.
-    pub(super) fn leave_group(&mut self, process: &mut Process, group: GroupId) {
+    pub(super) fn close_group_application(&mut self, process: &mut Process, group: GroupId) {
         process.groups.applications.remove(&group);
         process.groups.names.retain(|_, known| *known != group);
     }
@@ -199,14 +211,14 @@ impl World {
     pub(super) fn end_table_call(&mut self, completion: &Completion) -> bool {
         match completion {
             Completion::Ended(token, CallEnd::Answered { .. }) | Completion::Ended(token, CallEnd::Failed(_)) => {
-                self.callers.group_clients.of_table.remove(token).is_some()
+                self.callers.group_clients.pending_table_calls.remove(token).is_some()
             }
             _ => false,
         }
     }
 
     /// The application of a group handles a completion.
-    pub(super) fn take_of_group(
+    pub(super) fn handle_group_completion(
         &mut self,
         machine: MachineId,
         process: &mut Process,
@@ -224,38 +236,38 @@ impl World {
                 for applied in entries.into_iter().filter(|applied| !applied.command.payload().is_empty()) {
                     let number = applied.command.payload().try_into().map(u64::from_le_bytes).expect("a number");
                     application.applied.push((applied.index, number));
-                    self.figures.of_groups += 1;
+                    self.figures.applied_in_groups += 1;
                     self.report(machine, &MachineEvent::GroupApplied { group, index: applied.index, number });
                     if let Some(client) = applied.command.client_header() {
                         let (index, answers) = (applied.index, process.groups.answers.entry(group).or_default());
-                        application.results.keep(client, index, vec![0; 8]);
+                        application.results.insert(client, index, vec![0; 8]);
                         answers.extend(applied.token.map(|token| ApplicationAnswer { token, index, answer: None }));
                     } else if let Some(token) = applied.token {
-                        self.end_group_call(token, Ended::Answered { index: Some(applied.index), answer: None });
+                        self.end_group_call(token, CallOutcome::Answered { index: Some(applied.index), answer: None });
                     }
                 }
                 application.cursor.set_applied(through);
                 let digest = application.digest();
-                self.report(machine, &MachineEvent::GroupReached { group, through, digest });
+                self.report(machine, &MachineEvent::GroupAppliedThrough { group, through, digest });
             }
             Completion::Restore { file } => {
                 let index = file.name().index;
                 application.results.restore(&file.head().meta);
                 let bytes = file.chunks().collect::<Result<Vec<_>, _>>().expect("the file is whole").concat();
-                application.replace(&bytes);
+                application.restore_state(&bytes);
                 application.cursor.set_applied(index);
                 let (through, digest) = application.final_state();
-                self.report(machine, &MachineEvent::GroupReached { group, through, digest });
+                self.report(machine, &MachineEvent::GroupAppliedThrough { group, through, digest });
             }
             Completion::Ended(token, CallEnd::Failed(failure)) => {
-                self.end_group_call(token, super::application::ended(&failure))
+                self.end_group_call(token, super::application::call_outcome_of(&failure))
             }
             _ => {}
         }
     }
 
-    fn end_group_call(&mut self, token: Token, how: Ended) {
-        if let Some(machine) = self.callers.group_clients.open.remove(&token) {
+    fn end_group_call(&mut self, token: Token, how: CallOutcome) {
+        if let Some(machine) = self.callers.group_clients.pending.remove(&token) {
             self.trace.note(self.now, &[52, token], || format!("the proposal of {token} ends: {how:?}"));
             self.report(machine, &MachineEvent::GroupCallEnded { number: token, how });
         }
@@ -263,7 +275,7 @@ impl World {
 
     /// A process has ended, and its pending calls with it.
     pub(super) fn lose_group_calls(&mut self, machine: MachineId) {
-        self.callers.group_clients.open.retain(|_, at| *at != machine);
-        self.callers.group_clients.of_table.retain(|_, at| *at != machine);
+        self.callers.group_clients.pending.retain(|_, at| *at != machine);
+        self.callers.group_clients.pending_table_calls.retain(|_, at| *at != machine);
     }
 }

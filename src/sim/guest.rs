@@ -5,12 +5,12 @@
 
 use super::clock::{Time, SECOND};
 use super::network::MachineId;
-use super::objects::LEN;
+use super::objects::UNPADDED_BYTES;
 use super::plan::{Fault, Plan, END};
 use super::world::{RunFigures, World};
 use super::{run_with, Run};
 use crate::engine::command::Command;
-use crate::engine::Applied;
+use crate::engine::AppliedCommand;
 
 pub use super::plan::GUEST_BYTES_MAX;
 
@@ -24,14 +24,14 @@ pub trait Guest {
 
     /// Applies these entries, in order, to the replica on this machine. Returns how many it has applied. If it has not
     /// applied all, the node stops before the next entry, and is started again after a while.
-    fn apply(&mut self, now: Time, machine: MachineId, entries: &[Applied]) -> usize;
+    fn apply(&mut self, now: Time, machine: MachineId, entries: &[AppliedCommand]) -> usize;
 
     /// Called after each event of the simulation. `false` ends the run.
-    fn goes_on(&mut self) -> bool;
+    fn should_continue(&mut self) -> bool;
 }
 
 /// The result of a run with a guest.
-pub struct Visit {
+pub struct GuestRun {
     /// The violation that a checker found: a bug in aioraft or in the simulator, not in the guest.
     pub violation: Option<String>,
     /// Figures about the run.
@@ -45,22 +45,22 @@ pub struct Visit {
 }
 
 /// Runs the plan of `seed` with a guest, on `nodes` machines (at least two).
-pub fn visit(seed: u64, nodes: usize, guest: Box<dyn Guest>, record: bool) -> Visit {
+pub fn run_with_guest(seed: u64, nodes: usize, guest: Box<dyn Guest>, record: bool) -> GuestRun {
     let plan = Plan::for_guest(seed, nodes);
     let Run { violation, figures, transcript, .. } = run_with(&plan, record, Some(guest));
     let violation = violation.map(|violation| violation.to_string());
-    Visit { violation, figures, faults: count(&plan), transcript, seconds: END / SECOND }
+    GuestRun { violation, figures, faults: count_faults(&plan), transcript, seconds: END / SECOND }
 }
 
-fn count(plan: &Plan) -> Vec<(&'static str, u64)> {
-    let mut counted = std::collections::BTreeMap::new();
+fn count_faults(plan: &Plan) -> Vec<(&'static str, u64)> {
+    let mut counts = std::collections::BTreeMap::new();
     for scheduled in &plan.faults {
-        *counted.entry(kind(scheduled.fault)).or_default() += 1;
+        *counts.entry(fault_name(scheduled.fault)).or_default() += 1;
     }
-    counted.into_iter().collect()
+    counts.into_iter().collect()
 }
 
-fn kind(fault: Fault) -> &'static str {
+fn fault_name(fault: Fault) -> &'static str {
     match fault {
         Fault::Crash { .. } => "crash",
         Fault::Transfer { .. } => "leader transfer",
@@ -88,18 +88,18 @@ fn kind(fault: Fault) -> &'static str {
 impl World {
     /// Passes the entries that the application applies to the guest. Returns how many the guest has applied: all,
     /// unless its node must stop.
-    pub(super) fn apply_to_guest(&mut self, machine: MachineId, entries: &[Applied]) -> usize {
+    pub(super) fn apply_to_guest(&mut self, machine: MachineId, entries: &[AppliedCommand]) -> usize {
         let Some(guest) = &mut self.guest else { return entries.len() };
-        let its_part = |applied: &Applied| {
-            let mut command = Command::new(&applied.command.payload()[LEN..]);
+        let guest_part = |applied: &AppliedCommand| {
+            let mut command = Command::new(&applied.command.payload()[UNPADDED_BYTES..]);
             let header = applied.command.header();
             command.set_time(header.timestamp_ns, header.wall_ns);
-            Applied { index: applied.index, term: applied.term, command, token: None }
+            AppliedCommand { index: applied.index, term: applied.term, command, token: None }
         };
-        guest.apply(self.now, machine, &entries.iter().map(its_part).collect::<Vec<_>>())
+        guest.apply(self.now, machine, &entries.iter().map(guest_part).collect::<Vec<_>>())
     }
 
-    /// Stops the node if its guest has refused an entry. It starts again from its log, with a new replica.
+    /// Stops the node if its guest has refused an entry. The node starts again from its log, with a new replica.
     pub(super) fn stop_poisoned(&mut self, machine: MachineId) {
         let process = self.machines[machine].process.as_ref();
         let poisoned = process.filter(|process| process.application.is_poisoned);

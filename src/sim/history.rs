@@ -65,7 +65,7 @@ impl Histories {
             let problem = |what: &str| format!("line {}, \"{line}\": {what}", number + 1);
             let (call, at, event) = parse(line).ok_or_else(|| problem("this is no event of a history"))?;
             if let HistoryEvent::Call(key, action) = event {
-                if !suits(kind(key), action) {
+                if !supports(kind(key), action) {
                     return Err(problem("an object of this key does no such thing"));
                 }
                 if open.insert(call, (key, HistoryCall { called: at, ended: None, action, answer: None })).is_some() {
@@ -92,7 +92,7 @@ impl Histories {
     }
 
     fn add(&mut self, key: Key, call: HistoryCall) {
-        // A read without an answer shows nothing.
+        // A read without an answer cannot contradict the other calls.
         if call.ended.is_some() || call.action != ObjectAction::Read {
             self.objects.entry(key).or_default().push(call);
         }
@@ -105,7 +105,7 @@ impl Histories {
             history.sort_by_key(|call| (call.called, call.ended));
             match check(*key, history) {
                 Some(true) => {}
-                Some(false) => judgement.wrong.push((*key, shortest_wrong(*key, history))),
+                Some(false) => judgement.wrong.push((*key, shortest_wrong_prefix(*key, history))),
                 None => judgement.undecided.push(*key),
             }
         }
@@ -113,8 +113,8 @@ impl Histories {
     }
 }
 
-/// The shortest beginning of a history that is already wrong.
-fn shortest_wrong(key: Key, history: &[HistoryCall]) -> Vec<HistoryCall> {
+/// The shortest prefix of a history that is not linearizable.
+fn shortest_wrong_prefix(key: Key, history: &[HistoryCall]) -> Vec<HistoryCall> {
     let until = |moment: Time| {
         let begun = history.iter().filter(|call| call.called <= moment);
         let known = begun.map(|call| match call.ended {
@@ -130,7 +130,7 @@ fn shortest_wrong(key: Key, history: &[HistoryCall]) -> Vec<HistoryCall> {
     ends.get(first).map_or_else(|| history.to_vec(), |end| until(*end))
 }
 
-fn suits(kind: ObjectKind, action: ObjectAction) -> bool {
+fn supports(kind: ObjectKind, action: ObjectAction) -> bool {
     match action {
         ObjectAction::Read => true,
         ObjectAction::Write(_) | ObjectAction::CompareAndSet(..) => kind == ObjectKind::Register,
@@ -181,7 +181,7 @@ mod tests {
         histories.judge()
     }
 
-    fn is_right(files: &[&str]) -> bool {
+    fn is_linearizable(files: &[&str]) -> bool {
         let judgement = judge(files);
         assert_eq!((judgement.histories, judgement.undecided.len()), (1, 0));
         judgement.wrong.is_empty()
@@ -192,10 +192,13 @@ mod tests {
 
     #[test]
     fn a_read_of_another_process_sees_what_was_written_before() {
-        assert!(is_right(&[WRITER, "0 call 50 0 read\n0 ok 60 8\n"]));
-        assert!(is_right(&[WRITER, "0 call 35 0 read\n0 ok 60 7\n"]), "it began before the second call had ended");
-        assert!(!is_right(&[WRITER, "0 call 50 0 read\n0 ok 60 7\n"]), "a stale read");
-        assert!(!is_right(&[WRITER, "0 call 50 0 read\n0 ok 60 -\n"]), "a lost write");
+        assert!(is_linearizable(&[WRITER, "0 call 50 0 read\n0 ok 60 8\n"]));
+        assert!(
+            is_linearizable(&[WRITER, "0 call 35 0 read\n0 ok 60 7\n"]),
+            "it began before the second call had ended"
+        );
+        assert!(!is_linearizable(&[WRITER, "0 call 50 0 read\n0 ok 60 7\n"]), "a stale read");
+        assert!(!is_linearizable(&[WRITER, "0 call 50 0 read\n0 ok 60 -\n"]), "a lost write");
     }
 
     #[test]
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_has_no_effect_and_what_is_unknown_may_have() {
+    fn a_refused_call_has_no_effect_and_an_unknown_one_may_have() {
         let adding = |end: &str| format!("5 call 10 1 add 3\n{end}");
         let reading = |value: u64| format!("0 call 30 1 read\n0 ok 40 {value}\n");
         for (end, allowed) in [
@@ -218,7 +221,7 @@ mod tests {
             ("", vec![0, 3]),
             ("5 ok 20 3", vec![0, 3]), // killed while it wrote this line
         ] {
-            let right = (0..=6).filter(|value| is_right(&[&adding(end), &reading(*value)])).collect::<Vec<_>>();
+            let right = (0..=6).filter(|value| is_linearizable(&[&adding(end), &reading(*value)])).collect::<Vec<_>>();
             assert_eq!(right, allowed, "{end}");
         }
     }
@@ -238,12 +241,12 @@ mod tests {
         let file = |second: &str| {
             format!("0 call 1 2 push 4\n0 ok 2 1\n1 call 3 2 pop\n1 ok 4 4\n2 call 5 2 pop\n2 ok 6 {second}\n")
         };
-        assert!(is_right(&[&file("-")]));
-        assert!(!is_right(&[&file("4")]));
+        assert!(is_linearizable(&[&file("-")]));
+        assert!(!is_linearizable(&[&file("4")]));
     }
 
     #[test]
-    fn what_is_no_history_is_refused_with_its_line() {
+    fn a_malformed_history_is_refused_with_its_line() {
         for (text, reason) in [
             ("0 call 1 0 read\n0 ok 2\n", "line 2, \"0 ok 2\": this is no event"),
             ("0 call 1 0 sing\n", "this is no event"),

@@ -8,15 +8,15 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use super::clock::{Clock, MS, SECOND};
 use super::disk::Disk;
 use super::event::MachineEvent;
-use super::machine::{Image, Machine};
-use super::network::{arrived, rerouted, MachineId, Packet};
-use super::plan::{Crash, Fault, Forgery, Target, HEALED};
+use super::machine::{Machine, StorageImage};
+use super::network::{event_of_packet, route_changed_event, MachineId, Packet};
+use super::plan::{Crash, Fault, Forgery, Target, HEALED_AT};
 use super::world::{ScheduledEvent, World};
 use crate::engine::{NodeId, BOOTSTRAP};
 use crate::port::Request;
 
 /// A log does not grow by this many entries while a message is on its way.
-const FAR: u64 = 1_000_000;
+const FAR_AHEAD: u64 = 1_000_000;
 
 impl World {
     pub(super) fn begin_fault(&mut self, number: usize) {
@@ -24,14 +24,14 @@ impl World {
         self.trace.note(self.now, &[12, number as u64], || format!("FAULT {fault:?}"));
         match fault {
             Fault::Crash { target, kind, after, down } => {
-                self.with_process(target, |process| {
+                self.update_process(target, |process| {
                     (process.planned_end.crash, process.planned_end.down) = (Some((after, kind)), down)
                 });
             }
             Fault::Burst { target, calls } => self.burst(target, calls),
-            Fault::Transfer { target, to, timeout } => self.call_for_leader(target, to, timeout),
+            Fault::Transfer { target, to, timeout } => self.request_transfer(target, to, timeout),
             Fault::Close { target, drain, down } => {
-                let machine = self.with_process(target, |process| {
+                let machine = self.update_process(target, |process| {
                     process.queues.inbox.requests.push(Request::Close { drain: Duration::from_nanos(drain) });
                     process.planned_end.down = down;
                 });
@@ -42,7 +42,7 @@ impl World {
                 let until = self.machines[machine].faults.paused_until.max(self.now + lasts);
                 self.machines[machine].faults.paused_until = until;
                 for other in 0..self.machines.len() {
-                    self.wires.between(machine, other).into_iter().for_each(|id| self.fall_silent(id));
+                    self.network.between(machine, other).into_iter().for_each(|id| self.schedule_silence_checks(id));
                 }
                 self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
             }
@@ -61,21 +61,21 @@ impl World {
                 self.begin_fault(number);
             }
             Fault::Partition { lasts, .. } | Fault::Cut { lasts, .. } => {
-                for (from, to) in self.blocked_by(fault) {
-                    self.wires.link(from, to).blocked += 1;
+                for (from, to) in self.links_blocked_by(fault) {
+                    self.network.link(from, to).blocked += 1;
                 }
-                let ids = self.wires.connections.keys().copied().collect::<Vec<_>>();
-                ids.into_iter().for_each(|id| self.fall_silent(id));
+                let ids = self.network.connections.keys().copied().collect::<Vec<_>>();
+                ids.into_iter().for_each(|id| self.schedule_silence_checks(id));
                 self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
             }
             Fault::SlowLink { one, other, delay, lasts } => {
-                self.wires.link(one, other).delay = delay;
-                self.wires.link(other, one).delay = delay;
+                self.network.link(one, other).delay = delay;
+                self.network.link(other, one).delay = delay;
                 [one, other].into_iter().for_each(|machine| self.report(machine, &MachineEvent::LinkSlows));
                 self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
             }
             Fault::Loss { per_mille, lasts } => {
-                self.wires.loss_per_mille = per_mille;
+                self.network.loss_per_mille = per_mille;
                 self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
             }
             Fault::Break { one, other } => self.break_connections(one, other),
@@ -89,7 +89,7 @@ impl World {
                 self.machines[machine].faults.slow_disk = Some((fsync, self.now + lasts));
             }
             Fault::FailDisk { target, down } => {
-                let machine = self.with_process(target, |process| process.planned_end.down = down);
+                let machine = self.update_process(target, |process| process.planned_end.down = down);
                 self.machines[machine].faults.disk_fails = self.machines[machine].process.is_some();
             }
             Fault::Sleep { target, by } => {
@@ -99,14 +99,14 @@ impl World {
             }
             Fault::SetWallClock { target, by } => {
                 let machine = self.resolve(target);
-                self.machines[machine].clock.set_wall(by);
+                self.machines[machine].clock.shift_wall(by);
             }
-            Fault::Wipe { target, down } => self.replace_disk(target, Image::default(), down),
+            Fault::Wipe { target, down } => self.replace_disk(target, StorageImage::default(), down),
             Fault::RollBack { target, copied, down } => self.roll_back(number, target, copied, down),
             Fault::Clone { target, copied, lasts } => self.run_clone(number, target, copied, lasts),
             Fault::Forge { from, to, forgery } => self.forge(from, to, forgery),
             Fault::WrongMembers { target, fewer, down } => self.start_with_wrong_members(number, target, fewer, down),
-            Fault::Change { at, ask, timeout, twice } => self.ask_for_change(at, ask, timeout, twice),
+            Fault::Change { at, ask, timeout, twice } => self.request_change(at, ask, timeout, twice),
             Fault::LoseQuorum { survivor } => self.lose_quorum(survivor),
             Fault::Move { machine, down } => self.move_node(machine, down),
             Fault::MoveAll { down } => self.move_all(down),
@@ -119,28 +119,28 @@ impl World {
         match fault {
             Fault::Pause { .. } | Fault::BlockApplication { .. } => {
                 for machine in 0..self.machines.len() {
-                    self.report(machine, &MachineEvent::WasHeldUp);
+                    self.report(machine, &MachineEvent::Resumed);
                 }
             }
             // `heal` has already ended this fault.
-            _ if self.now >= HEALED => {}
+            _ if self.now >= HEALED_AT => {}
             Fault::Partition { .. } | Fault::Cut { .. } => {
-                for (from, to) in self.blocked_by(fault) {
-                    let link = self.wires.link(from, to);
+                for (from, to) in self.links_blocked_by(fault) {
+                    let link = self.network.link(from, to);
                     link.blocked = link.blocked.saturating_sub(1);
                 }
-                self.unstall();
+                self.deliver_stalled();
             }
             Fault::SlowLink { one, other, .. } => {
-                self.wires.link(one, other).delay = 0;
-                self.wires.link(other, one).delay = 0;
+                self.network.link(one, other).delay = 0;
+                self.network.link(other, one).delay = 0;
             }
-            Fault::Loss { .. } => self.wires.loss_per_mille = 0,
+            Fault::Loss { .. } => self.network.loss_per_mille = 0,
             Fault::Clone { .. } => self.end_clones(),
             Fault::WrongMembers { target, .. } => {
                 let machine = self.resolve_fixed(target);
-                let at = &self.machines[machine];
-                if at.process.as_ref().is_some_and(|process| process.listed != at.launch.listed) {
+                let machine_state = &self.machines[machine];
+                if machine_state.process.as_ref().is_some_and(|process| process.listed != machine_state.launch.listed) {
                     self.kill(machine, 100 * MS);
                 }
             }
@@ -151,45 +151,49 @@ impl World {
     /// Ends all faults: every node that can run is started, and the network works.
     pub(super) fn heal(&mut self) {
         self.trace.note(self.now, &[14], || "everything is healed".into());
-        self.wires.mend();
-        self.unstall();
+        self.network.heal();
+        self.deliver_stalled();
         self.end_clones();
         for machine in 0..self.plan.machines() {
-            let at = &mut self.machines[machine];
-            (at.faults.paused_until, at.faults.blocked_until, at.faults.slow_disk, at.faults.disk_fails) =
-                (0, 0, None, false);
-            at.launch.wrong_members = None;
-            at.round_at = u64::MAX;
-            let place = at.process.as_mut().map(|process| {
+            let machine_state = &mut self.machines[machine];
+            (
+                machine_state.faults.paused_until,
+                machine_state.faults.blocked_until,
+                machine_state.faults.slow_disk,
+                machine_state.faults.disk_fails,
+            ) = (0, 0, None, false);
+            machine_state.launch.wrong_members = None;
+            machine_state.round_at = u64::MAX;
+            let pid = machine_state.process.as_mut().map(|process| {
                 if !process.node.is_closing() {
                     process.planned_end.crash = None;
                 }
-                process.place
+                process.pid
             });
-            self.report(machine, &MachineEvent::WasHeldUp);
-            match place {
-                Some(place) => {
-                    self.schedule(self.now, ScheduledEvent::Turn(place));
-                    self.schedule(self.now, ScheduledEvent::Written(place));
+            self.report(machine, &MachineEvent::Resumed);
+            match pid {
+                Some(pid) => {
+                    self.schedule(self.now, ScheduledEvent::Turn(pid));
+                    self.schedule(self.now, ScheduledEvent::Written(pid));
                     self.wake(machine, self.now);
                 }
                 None => self.start_again(machine, SECOND),
             }
         }
         for machine in 0..self.plan.machines() {
-            let at = &self.machines[machine];
-            if at.process.as_ref().is_some_and(|process| process.listed != at.launch.listed) {
+            let machine_state = &self.machines[machine];
+            if machine_state.process.as_ref().is_some_and(|process| process.listed != machine_state.launch.listed) {
                 self.kill(machine, 100 * MS);
             }
         }
     }
 
-    /// Draws whether something goes wrong, with a chance of one in `many`. After the last fault nothing does.
-    pub(super) fn goes_wrong(&mut self, many: u32) -> bool {
-        self.rng.u32(0..many) == 0 && self.now < HEALED
+    /// Draws whether an operation fails, with a probability of `1 / one_in`. No operation fails after the last fault.
+    pub(super) fn draw_failure(&mut self, one_in: u32) -> bool {
+        self.rng.u32(0..one_in) == 0 && self.now < HEALED_AT
     }
 
-    fn with_process(&mut self, target: Target, change: impl FnOnce(&mut super::machine::Process)) -> MachineId {
+    fn update_process(&mut self, target: Target, change: impl FnOnce(&mut super::machine::Process)) -> MachineId {
         let machine = self.resolve(target);
         if let Some(process) = &mut self.machines[machine].process {
             change(process);
@@ -197,7 +201,7 @@ impl World {
         machine
     }
 
-    fn blocked_by(&self, fault: Fault) -> Vec<(MachineId, MachineId)> {
+    fn links_blocked_by(&self, fault: Fault) -> Vec<(MachineId, MachineId)> {
         let all = 0..self.machines.len();
         match fault {
             Fault::Partition { mask, one_way, .. } => {
@@ -226,7 +230,7 @@ impl World {
         self.keeps_quorum(|id| id != lost && self.is_healthy(id))
     }
 
-    fn replace_disk(&mut self, target: Target, image: Image, down: u64) {
+    fn replace_disk(&mut self, target: Target, image: StorageImage, down: u64) {
         let machine = self.resolve(target);
         if !self.may_lose(machine) {
             return;
@@ -234,10 +238,10 @@ impl World {
         let formed = |machine: &Machine| machine.process.as_ref().is_some_and(|process| process.is_formed());
         // If the members have changed, the cluster is formed.
         let has_changed = self.newest_members().membership.version > BOOTSTRAP.0;
-        self.forming.may_never_form |= !has_changed && !self.machines[..self.plan.nodes].iter().all(formed);
+        self.formation.may_never_form |= !has_changed && !self.machines[..self.plan.nodes].iter().all(formed);
         self.kill(machine, down);
         self.machines[machine].has_old_disk = image.boot > 0;
-        self.machines[machine].storage.put_back(image);
+        self.machines[machine].storage.restore_image(image);
         self.machines[machine].is_written_off = true;
         // The machine's next data directory gets an identity of its own.
         if let Some(joins) = &mut self.machines[machine].launch.joins {
@@ -254,13 +258,13 @@ impl World {
         };
         let machine = self.resolve_fixed(target);
         let Some(process) = &self.machines[machine].process else { return };
-        let at = &self.machines[machine];
+        let machine_state = &self.machines[machine];
         let snapshots = process.node.replica.engine.snapshots_in_use();
-        let image = Image {
-            disk: at.storage.disk.copy(),
+        let image = StorageImage {
+            disk: machine_state.storage.disk.copy(),
             boot: process.node.members.borrow().record.boot,
-            snapshots: snapshots.iter().filter_map(|name| at.storage.snapshots.open(name).ok()).collect(),
-            kept: at.storage.kept.clone(),
+            snapshots: snapshots.iter().filter_map(|name| machine_state.storage.snapshots.open(name).ok()).collect(),
+            saved_state: machine_state.storage.saved_state.clone(),
         };
         self.machines[machine].storage.copies.insert(copied, image);
     }
@@ -281,7 +285,7 @@ impl World {
             let process = self.machines[other].process.as_ref();
             process.is_some_and(|process| {
                 let members = process.node.members.borrow();
-                members.remembers(id) && members.boot_seen(id).is_some_and(|seen| seen > boot + 1)
+                members.is_start_durable(id) && members.admitted_boot(id).is_some_and(|seen| seen > boot + 1)
             })
         })
     }
@@ -297,7 +301,7 @@ impl World {
     }
 
     /// The machine of this fault, and the earlier copy of its disk, if a node may run from that copy now.
-    fn take_copy(&mut self, target: Target, copied: u64) -> Option<(MachineId, Image)> {
+    fn take_copy(&mut self, target: Target, copied: u64) -> Option<(MachineId, StorageImage)> {
         let machine = self.resolve_fixed(target);
         let image = self.machines[machine].storage.copies.remove(&copied)?;
         (self.is_known_to_be_old(machine, image.boot) && self.may_run_copy(machine)).then_some((machine, image))
@@ -314,7 +318,7 @@ impl World {
         let Some((machine, image)) = self.take_copy(target, copied) else { return };
         let clock = Clock::new(&mut self.rng);
         let mut clone = Machine::new(self.machines[machine].node as NodeId, clock, Disk::new(false));
-        clone.storage.put_back(image);
+        clone.storage.restore_image(image);
         clone.launch.listed.clone_from(&self.machines[machine].launch.listed);
         (clone.is_written_off, clone.has_old_disk) = (true, true);
         self.machines.push(clone);
@@ -348,16 +352,16 @@ impl World {
         let entry = |index| Entry { index, term, ..Default::default() };
         let kind = match forgery {
             Forgery::Gap => {
-                (message.index, message.log_term, message.commit) = (last + FAR, 0, last + FAR + 1);
-                message.entries = vec![entry(last + FAR + 1)];
+                (message.index, message.log_term, message.commit) = (last + FAR_AHEAD, 0, last + FAR_AHEAD + 1);
+                message.entries = vec![entry(last + FAR_AHEAD + 1)];
                 MessageType::MsgAppend
             }
             Forgery::LostLog => {
-                message.commit = last + FAR;
+                message.commit = last + FAR_AHEAD;
                 MessageType::MsgHeartbeat
             }
             Forgery::UnknownEntries => {
-                message.index = last + FAR;
+                message.index = last + FAR_AHEAD;
                 MessageType::MsgAppendResponse
             }
             Forgery::StaleReject => {
@@ -366,7 +370,7 @@ impl World {
                 message.reject_hint = self.rng.u64(0..=message.index);
                 message.reject = true;
                 // raft-rs accepts a rejection only while it probes a follower, which it does on a new connection.
-                process.network.occurred.push(rerouted(sender));
+                process.network.events.push(route_changed_event(sender));
                 MessageType::MsgAppendResponse
             }
             Forgery::Empty if self.rng.bool() => {
@@ -380,26 +384,30 @@ impl World {
         // own term.
         let leads = status.leader == Some(process.id);
         if leads == matches!(forgery, Forgery::UnknownEntries | Forgery::StaleReject | Forgery::Empty) {
-            process.network.occurred.push(arrived(sender, Packet::Raft(process.node.replica.group, Box::new(message))));
+            process
+                .network
+                .events
+                .push(event_of_packet(sender, Packet::Raft(process.node.replica.group, Box::new(message))));
             self.wake_soon(to);
         }
     }
 
-    /// Sends a command of `from` that `from` itself has already applied, as if the command had been on its way since
-    /// then.
+    /// Forwards an old command of the node on `from`, which that node has already applied. This simulates a packet with
+    /// a very long delay.
     fn send_old_command(&mut self, from: MachineId, to: MachineId) {
         let sender = self.machines[from].node;
-        let Some(reached) = self.machines[from].process.as_ref().map(|process| process.application.applied) else {
+        let Some(applied_index) = self.machines[from].process.as_ref().map(|process| process.application.applied)
+        else {
             return;
         };
-        let old = self.applied.iter().filter(|(origin, index, _)| *origin == sender && *index <= reached);
+        let old = self.applied.iter().filter(|(origin, index, _)| *origin == sender && *index <= applied_index);
         let old = old.map(|(_, _, command)| command.clone()).collect::<Vec<_>>();
         let Some(process) = self.machines[to].process.as_mut() else { return };
         if old.is_empty() || process.network.peers.get(&sender).is_none_or(|peer| peer.route().is_none()) {
             return;
         }
         let command = old[self.rng.usize(0..old.len())].clone();
-        process.network.occurred.push(arrived(sender, Packet::Forward(process.node.replica.group, command)));
+        process.network.events.push(event_of_packet(sender, Packet::Forward(process.node.replica.group, command)));
         self.wake_soon(to);
     }
 
@@ -412,15 +420,15 @@ impl World {
 
     fn start_with_wrong_members(&mut self, number: usize, target: Target, fewer: bool, down: u64) {
         let machine = self.resolve_fixed(target);
-        let me = self.machines[machine].node;
-        if me != machine as NodeId + 1 {
+        let id = self.machines[machine].node;
+        if id != machine as NodeId + 1 {
             // This node joined later, and has a list of its own.
             return;
         }
         let mut members = self.machines[machine].launch.listed.clone();
         // Each node leaves out another member: two nodes with the same wrong list could correctly form a cluster of
         // their own.
-        let other = me % self.plan.nodes as NodeId + 1;
+        let other = id % self.plan.nodes as NodeId + 1;
         match fewer {
             true => drop(members.remove(&other)),
             false => drop(members.insert(other, "elsewhere:7400".into())),

@@ -4,20 +4,20 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::clock::{Clock, Time};
-use super::disk::{Copy, Disk};
-use super::groups::OwnGroups;
+use super::disk::{Disk, DiskCopy};
+use super::groups::ProcessGroups;
 use super::lockers::ApplicationLocks;
 use super::members::KnownVoters;
-use super::network::{MachineId, Packet, PeerConnections, Place};
+use super::network::{MachineId, Packet, PeerConnections, ProcessId};
 use super::objects::{self, Key, Operation};
 use super::plan::Crash;
-use super::snapshots::copy;
+use super::snapshots::copy_snapshot;
 use super::state::ApplicationState;
-use crate::driver::options::Joins;
-use crate::driver::persister::{Gathered, Persisted};
-use crate::engine::{Cursors, Follower, GroupId, Marker, NodeId, FIRST_GROUP};
+use crate::driver::options::JoinOptions;
+use crate::driver::persister::{PersistReport, TaskBatch};
+use crate::engine::{EngineProgress, FollowerIndexes, GroupId, NodeId, SnapshotMarker, FIRST_GROUP};
 use crate::node::gate::Gate;
-use crate::node::{Node, Routes, Task};
+use crate::node::{Node, Routes, WriteTask};
 use crate::port::results::Results;
 use crate::port::{Completion, InboxBatch};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
@@ -33,13 +33,13 @@ pub struct Machine {
     /// The process that runs on it.
     pub process: Option<Box<Process>>,
     /// How many processes have started on it.
-    pub incarnation: u64,
+    pub start_count: u64,
     /// When the next process starts.
     pub starts_at: Option<Time>,
     pub faults: MachineFaults,
     pub launch: Launch,
     /// Whether a node should run on this machine.
-    pub runs: bool,
+    pub should_run: bool,
     /// Whether its node is no longer expected to take part in the cluster: the disk was wiped, rolled back, or is a
     /// clone.
     pub is_written_off: bool,
@@ -56,20 +56,20 @@ pub struct MachineStorage {
     pub disk: Disk,
     pub snapshots: Arc<dyn SnapshotStore>,
     /// What a durable state machine has saved (rule D2).
-    pub kept: Option<Kept>,
+    pub saved_state: Option<SavedState>,
     /// Earlier copies of what it stores, by the time at which they were made.
-    pub copies: BTreeMap<Time, Image>,
+    pub copies: BTreeMap<Time, StorageImage>,
 }
 
 impl MachineStorage {
     /// Replaces everything that the machine stores.
-    pub fn put_back(&mut self, image: Image) {
+    pub fn restore_image(&mut self, image: StorageImage) {
         self.disk.replace(image.disk);
         self.snapshots = memory::open().snapshots;
         for file in image.snapshots {
-            copy(file.as_ref(), self.snapshots.as_ref());
+            copy_snapshot(file.as_ref(), self.snapshots.as_ref());
         }
-        self.kept = image.kept;
+        self.saved_state = image.saved_state;
     }
 }
 
@@ -80,7 +80,7 @@ pub struct Launch {
     /// A wrong list of members, for the next start only.
     pub wrong_members: Option<BTreeMap<NodeId, String>>,
     /// If the node joins by name: that name, and the identity of the new data directory.
-    pub joins: Option<Joins>,
+    pub joins: Option<JoinOptions>,
     /// Its port, which changes when the node moves to another address.
     pub port: u16,
 }
@@ -91,13 +91,18 @@ impl Machine {
         Self {
             node,
             clock,
-            storage: MachineStorage { disk, snapshots: memory::open().snapshots, kept: None, copies: BTreeMap::new() },
+            storage: MachineStorage {
+                disk,
+                snapshots: memory::open().snapshots,
+                saved_state: None,
+                copies: BTreeMap::new(),
+            },
             process: None,
-            incarnation: 0,
+            start_count: 0,
             starts_at: None,
             faults: MachineFaults::default(),
             launch: Launch { listed: BTreeMap::new(), wrong_members: None, joins: None, port: PORT },
-            runs: true,
+            should_run: true,
             is_written_off: false,
             has_old_disk: false,
             last_voters: KnownVoters::default(),
@@ -106,7 +111,7 @@ impl Machine {
     }
 
     /// The time until which the application's event loop is paused or blocked.
-    pub fn held_until(&self) -> Time {
+    pub fn stalled_until(&self) -> Time {
         self.faults.paused_until.max(self.faults.blocked_until)
     }
 }
@@ -131,7 +136,7 @@ pub struct MachineFaults {
 
 /// The state that a durable state machine has saved.
 #[derive(Clone)]
-pub struct Kept {
+pub struct SavedState {
     pub state: ApplicationState,
     /// The last entry in it: its index and term.
     pub through: (u64, u64),
@@ -139,15 +144,15 @@ pub struct Kept {
 
 /// What a machine stored at one moment.
 #[derive(Default)]
-pub struct Image {
+pub struct StorageImage {
     /// The log. It is empty if it was never copied.
-    pub disk: Copy,
+    pub disk: DiskCopy,
     /// The boot number of the node at that time.
     pub boot: u64,
     /// The snapshot files that the log may name.
     pub snapshots: Vec<Arc<dyn SnapshotFile>>,
     /// What a durable state machine had saved.
-    pub kept: Option<Kept>,
+    pub saved_state: Option<SavedState>,
 }
 
 /// What a node sends to its application.
@@ -156,7 +161,7 @@ pub enum ToApplication {
     /// A completion for the application of this group.
     Completion(GroupId, Completion),
     /// The request to take a snapshot of this group at this index.
-    Capture(GroupId, Marker),
+    Capture(GroupId, SnapshotMarker),
 }
 
 /// The persist thread.
@@ -164,12 +169,12 @@ pub struct Persister {
     /// The log's writer.
     pub writer: Box<dyn LogWriter>,
     /// Tasks of the current round. The persist thread gets them before the round's messages are sent.
-    pub tasks: Vec<Task>,
+    pub tasks: Vec<WriteTask>,
     /// Tasks that have not been written.
-    pub queue: Vec<Task>,
-    pub writing: Option<Gathered>,
+    pub queue: Vec<WriteTask>,
+    pub writing: Option<TaskBatch>,
     /// The results of finished writes that the driver has not taken yet.
-    pub answer: Persisted,
+    pub answer: PersistReport,
 }
 
 /// The application beside a node: it applies entries and ends its calls.
@@ -191,7 +196,7 @@ pub struct Application {
     /// Read barriers that wait for the applied index: that index, and the call.
     pub barriers: Vec<(u64, u64)>,
     /// Whether a read of `commits()` is pending.
-    pub reads: bool,
+    pub is_reading_commits: bool,
     /// The index up to which `commits()` was read.
     pub read_through: u64,
     /// The locks that it holds or waits for.
@@ -209,7 +214,7 @@ impl Application {
 /// A process: a node and its application, from their start to their end.
 pub struct Process {
     /// The process's machine, and the number of this start on that machine.
-    pub place: Place,
+    pub pid: ProcessId,
     pub id: NodeId,
     /// The node's name, if it joins by name.
     pub name: Option<String>,
@@ -221,24 +226,24 @@ pub struct Process {
     pub listed: BTreeMap<NodeId, String>,
     pub queues: ApplicationQueues,
     /// The state of its engine that was last reported to the checkers.
-    pub seen: Seen,
+    pub reported: ReportedState,
     pub planned_end: PlannedEnd,
     pub application: Application,
     /// The applications of all other groups.
-    pub groups: OwnGroups,
+    pub groups: ProcessGroups,
     pub rounds: u64,
 }
 
 /// A process's end of the network.
 pub struct ProcessNetwork {
-    /// The check of connecting peers, which is under test as well.
+    /// Decides which peers may connect. Like the node, this is real code under test.
     pub gate: Gate,
     /// The peers that it dials, and their addresses.
     pub addresses: BTreeMap<NodeId, Addresses>,
     /// Its connections, by peer.
     pub peers: BTreeMap<NodeId, PeerConnections>,
     /// What has arrived from the network since the last round.
-    pub occurred: Vec<NetworkEvent>,
+    pub events: Vec<NetworkEvent>,
     /// Packets that are sent at the end of the round.
     pub outbox: Vec<(NodeId, Packet)>,
 }
@@ -265,27 +270,27 @@ pub struct PlannedEnd {
 
 /// The state of an engine that the checkers saw last.
 #[derive(Default)]
-pub struct Seen {
+pub struct ReportedState {
     /// Its indexes.
-    pub cursors: Option<Cursors>,
+    pub cursors: Option<EngineProgress>,
     /// Its record of the followers: term, end of the log, and each follower.
-    pub followers: Option<(u64, u64, Vec<Follower>)>,
+    pub followers: Option<(u64, u64, Vec<FollowerIndexes>)>,
     /// An applied index, and the hash of the replicated state there.
     pub digest: (u64, u64),
 }
 
-/// The connections and addresses of a process, for its node.
-pub struct Known<'a> {
+/// A view of a process's connections and addresses, which its node reads through [`Routes`].
+pub struct ProcessRoutes<'a> {
     peers: &'a BTreeMap<NodeId, PeerConnections>,
     addresses: &'a BTreeMap<NodeId, Addresses>,
 }
 
-impl Routes for Known<'_> {
+impl Routes for ProcessRoutes<'_> {
     fn is_connected(&self, peer: NodeId) -> bool {
         self.peers.get(&peer).is_some_and(|peer| peer.route().is_some())
     }
 
-    fn all_connected(&self) -> Vec<NodeId> {
+    fn connected_peers(&self) -> Vec<NodeId> {
         self.peers.keys().copied().filter(|peer| self.is_connected(*peer)).collect()
     }
 
@@ -293,15 +298,15 @@ impl Routes for Known<'_> {
         self.addresses.get(&peer).and_then(Addresses::first).map(str::to_owned)
     }
 
-    fn dialled_at(&self, peer: NodeId) -> Option<String> {
-        self.addresses.get(&peer)?.of(Source::Dialled).map(str::to_owned)
+    fn last_dialled_address(&self, peer: NodeId) -> Option<String> {
+        self.addresses.get(&peer)?.by_source(Source::Dialled).map(str::to_owned)
     }
 
-    fn trouble(&self, _peer: NodeId) -> Option<String> {
+    fn dial_error(&self, _peer: NodeId) -> Option<String> {
         None
     }
 
-    fn listens_at(&self) -> String {
+    fn listen_address(&self) -> String {
         String::new()
     }
 
@@ -312,8 +317,8 @@ impl Routes for Known<'_> {
 
 impl Process {
     /// Its connections and addresses.
-    pub fn known(&self) -> Known<'_> {
-        Known { peers: &self.network.peers, addresses: &self.network.addresses }
+    pub fn routes(&self) -> ProcessRoutes<'_> {
+        ProcessRoutes { peers: &self.network.peers, addresses: &self.network.addresses }
     }
 
     /// Whether its node is part of a cluster.
@@ -322,8 +327,8 @@ impl Process {
     }
 
     /// The node, and the connections and addresses that it needs.
-    pub fn parts(&mut self) -> (&mut Node, Known<'_>) {
-        (&mut self.node, Known { peers: &self.network.peers, addresses: &self.network.addresses })
+    pub fn node_and_routes(&mut self) -> (&mut Node, ProcessRoutes<'_>) {
+        (&mut self.node, ProcessRoutes { peers: &self.network.peers, addresses: &self.network.addresses })
     }
 
     /// The results of clients' commands in a group; `None` if the group has no application here.
@@ -336,11 +341,12 @@ impl Process {
 
     /// Whether the application has asked for something, or has reached an index for which a caller waits.
     pub fn awaits_application(&self) -> bool {
-        let asks = !self.queues.inbox.proposals.is_empty()
+        let has_requests = !self.queues.inbox.proposals.is_empty()
             || !self.queues.inbox.requests.is_empty()
             || !self.groups.inbox.is_empty();
-        asks || !self.groups.answers.is_empty()
-            || self.node.awaited_of_application(FIRST_GROUP) <= self.application.applied
+        has_requests
+            || !self.groups.answers.is_empty()
+            || self.node.next_awaited_index(FIRST_GROUP) <= self.application.applied
     }
 }
 

@@ -8,7 +8,7 @@ use super::clock::{MS, SECOND};
 use super::event::{MachineEvent, NodeView};
 use super::machine::{address, Process};
 use super::network::MachineId;
-use super::plan::{Crash, HEALED};
+use super::plan::{Crash, HEALED_AT};
 use super::world::{ScheduledEvent, World};
 use crate::engine::membership::Membership;
 use crate::engine::NodeId;
@@ -24,15 +24,15 @@ impl World {
     pub(super) fn learn_address(&mut self, process: &mut Process, peer: NodeId, source: Source, address: &str) {
         process.network.addresses.entry(peer).or_default().learn(source, address);
         let entry = process.network.peers.entry(peer).or_default();
-        if entry.dialled.is_none() && !std::mem::replace(&mut entry.dialling, true) {
-            self.schedule(self.now, ScheduledEvent::Dial(process.place, peer));
+        if entry.dialled.is_none() && !std::mem::replace(&mut entry.is_dialling, true) {
+            self.schedule(self.now, ScheduledEvent::Dial(process.pid, peer));
         }
     }
 
     /// In some runs, processes often crash when a membership change is appended or takes effect.
     pub(super) fn crash_in_change(&mut self, process: &mut Process) {
-        if self.plan.troubled_changes
-            && self.now < HEALED
+        if self.plan.has_change_faults
+            && self.now < HEALED_AT
             && process.planned_end.crash.is_none()
             && self.rng.u32(0..12) == 0
         {
@@ -58,101 +58,102 @@ impl World {
 
     /// Reports the members to the checkers, whenever the engine's state has changed.
     pub(super) fn report_members(&mut self, machine: MachineId, process: &mut Process) {
-        let cursors = process.node.replica.engine.cursors();
-        if process.seen.cursors == Some(cursors) || !process.is_formed() {
+        let cursors = process.node.replica.engine.progress();
+        if process.reported.cursors == Some(cursors) || !process.is_formed() {
             return;
         }
-        process.seen.cursors = Some(cursors);
+        process.reported.cursors = Some(cursors);
         let (id, ticks, conf) = (process.id, process.node.ticks(), process.node.replica.engine.conf_state());
         let view = NodeView { id, ticks, cursors, conf: &conf, membership: process.node.replica.engine.membership() };
         self.report(machine, &MachineEvent::Members(view));
     }
 
     /// The latest membership that any formed node knows, or the founders if no node is formed yet.
-    pub(super) fn newest_members(&self) -> Newest {
+    pub(super) fn newest_members(&self) -> NewestMembers {
         let processes =
             self.machines.iter().filter(|machine| !machine.has_old_disk).filter_map(|it| it.process.as_ref());
         let newest = processes.filter(|process| process.is_formed()).map(|process| &process.node.replica.engine);
         match newest.max_by_key(|engine| engine.membership().version) {
-            Some(engine) => Newest { conf: engine.conf_state(), membership: engine.membership().clone() },
+            Some(engine) => NewestMembers { conf: engine.conf_state(), membership: engine.membership().clone() },
             None => {
                 let founders = (1..=self.plan.nodes as NodeId).collect::<Vec<_>>();
-                let membership = Membership::founded(&founders, &BTreeMap::new());
-                Newest { conf: ConfState { voters: founders, ..Default::default() }, membership }
+                let membership = Membership::from_founders(&founders, &BTreeMap::new());
+                NewestMembers { conf: ConfState { voters: founders, ..Default::default() }, membership }
             }
         }
     }
 
-    /// Whether the nodes for which `is_there` is true are a quorum, according to every node.
+    /// Whether the nodes for which `is_available` is true are a quorum, according to every node.
     ///
-    /// A node that has no durable record of a removal still needs the removed node's vote. So this checks each node's own
-    /// configuration, and that of each of its groups, because a group applies a membership change later than the
+    /// A node that has no durable record of a removal still needs the removed node's vote. So this checks each node's
+    /// own configuration, and that of each of its groups, because a group applies a membership change later than the
     /// cluster.
-    pub(super) fn keeps_quorum(&self, is_there: impl Fn(NodeId) -> bool) -> bool {
+    pub(super) fn keeps_quorum(&self, is_available: impl Fn(NodeId) -> bool) -> bool {
         let newest = self.newest_members();
         let is_removed = |id| newest.membership.retired.contains(id);
-        let is_there = |id| is_there(id) && !is_removed(id);
+        let is_available = |id| is_available(id) && !is_removed(id);
         // Earlier editions considered only running nodes, and also trusted changes that were not durable yet.
         let is_lenient = self.plan.edition < 27;
         let agrees = |known: &KnownVoters| {
-            (is_lenient || !known.may_revert) && known.confs.iter().all(|conf| has_quorum(conf, is_there))
+            (is_lenient || !known.may_revert) && known.confs.iter().all(|conf| has_quorum(conf, is_available))
         };
         let mut machines = self.machines.iter().filter(|machine| !machine.has_old_disk && !is_removed(machine.node));
-        has_quorum(&newest.conf, is_there)
+        has_quorum(&newest.conf, is_available)
             && machines.all(|machine| match &machine.process {
                 Some(process) => agrees(&KnownVoters::of(process)),
-                None => is_lenient || !machine.runs || agrees(&machine.last_voters),
+                None => is_lenient || !machine.should_run || agrees(&machine.last_voters),
             })
     }
 
     /// Lets a machine take part again if its disk was lost before the cluster formed, and the cluster has formed with
     /// its new disk.
     pub(super) fn readmit(&mut self, machine: MachineId, process: &Process) {
-        let at = &mut self.machines[machine];
-        if at.is_written_off && !at.has_old_disk {
+        let machine_state = &mut self.machines[machine];
+        if machine_state.is_written_off && !machine_state.has_old_disk {
             let known = process.node.replica.engine.membership().members.get(&process.id);
-            at.is_written_off =
+            machine_state.is_written_off =
                 known.is_none_or(|member| member.identity != process.node.members.borrow().record.identity);
         }
     }
 
-    /// Whether this node runs on a machine that has lost nothing.
+    /// Whether this node is meant to run, on a machine whose disk was not wiped, rolled back or cloned.
     pub(super) fn is_healthy(&self, id: NodeId) -> bool {
         let machines = self.machines[..self.plan.machines()].iter();
-        machines.filter(|machine| machine.runs && !machine.is_written_off).any(|machine| machine.node == id)
+        machines.filter(|machine| machine.should_run && !machine.is_written_off).any(|machine| machine.node == id)
     }
 
     /// Members that joined by name and, according to their own state, still wait to become voters.
-    pub(super) fn lack_votes(&self, newest: &Newest) -> Vec<NodeId> {
+    pub(super) fn members_awaiting_vote(&self, newest: &NewestMembers) -> Vec<NodeId> {
         let machines = self.machines[..self.plan.machines()].iter().filter(|machine| !machine.is_written_off);
         let named = machines.filter_map(|machine| machine.process.as_ref()).filter(|process| process.name.is_some());
-        let seek = named.filter(|process| {
+        let seeking = named.filter(|process| {
             let member = process.node.replica.engine.membership().members.get(&process.id);
-            newest.membership.members.contains_key(&process.id) && member.is_some_and(|member| member.seeks_vote)
+            newest.membership.members.contains_key(&process.id) && member.is_some_and(|member| member.auto_promote)
         });
-        seek.map(|process| process.id).collect()
+        seeking.map(|process| process.id).collect()
     }
 
     /// Removed nodes that still run. A node that knows the address of no current voter cannot learn of its removal, and
     /// does not count.
-    pub(super) fn removed_and_runs(&self, newest: &Newest) -> Vec<NodeId> {
+    pub(super) fn removed_but_running(&self, newest: &NewestMembers) -> Vec<NodeId> {
         let Membership { members, retired, version, .. } = &newest.membership;
-        let informs = |machine: &MachineId| {
-            let at = &self.machines[*machine];
-            let engine = at.process.as_ref().map(|process| &process.node.replica.engine);
-            let votes = engine.is_some_and(|engine| engine.membership().version == *version && engine.votes());
-            votes && !at.is_written_off && members.contains_key(&at.node)
+        let can_inform = |machine: &MachineId| {
+            let machine_state = &self.machines[*machine];
+            let engine = machine_state.process.as_ref().map(|process| &process.node.replica.engine);
+            let votes = engine.is_some_and(|engine| engine.membership().version == *version && engine.is_voter());
+            votes && !machine_state.is_written_off && members.contains_key(&machine_state.node)
         };
-        let informing = (0..self.plan.machines()).filter(informs);
-        let informing = informing.map(|machine| (self.machines[machine].node, self.address(machine)));
-        let informing = informing.collect::<Vec<_>>();
-        let knows = |process: &Process, (id, address): &(NodeId, String)| {
+        let informers = (0..self.plan.machines()).filter(can_inform);
+        let informers = informers.map(|machine| (self.machines[machine].node, self.address(machine)));
+        let informers = informers.collect::<Vec<_>>();
+        let knows_address = |process: &Process, (id, address): &(NodeId, String)| {
             process.network.addresses.get(id).is_some_and(|addresses| addresses.all().contains(address))
         };
         let processes = self.machines[..self.plan.machines()].iter().filter_map(|machine| machine.process.as_deref());
         let removed = processes.filter(|process| retired.contains(process.id));
-        let left = removed.filter(|process| informing.iter().any(|voter| knows(process, voter)));
-        left.filter(|process| process.node.ticks() * self.plan.tuning.tick().as_nanos() as u64 > 5 * SECOND)
+        let informable = removed.filter(|process| informers.iter().any(|voter| knows_address(process, voter)));
+        informable
+            .filter(|process| process.node.ticks() * self.plan.tuning.tick_interval().as_nanos() as u64 > 5 * SECOND)
             .map(|process| process.id)
             .collect()
     }
@@ -162,7 +163,7 @@ impl World {
 #[derive(Default)]
 pub struct KnownVoters {
     confs: Vec<ConfState>,
-    /// Whether a crash can undo the last change of one of them.
+    /// Whether a crash can undo the last membership change of one of these replicas.
     may_revert: bool,
 }
 
@@ -179,16 +180,16 @@ impl KnownVoters {
 
 /// The members at one moment.
 #[derive(Debug)]
-pub(super) struct Newest {
+pub(super) struct NewestMembers {
     /// The voters and learners.
     pub conf: ConfState,
-    /// The rest of what is known about them.
+    /// Their addresses, identities and metadata, and the removed ids.
     pub membership: Membership,
 }
 
-/// Whether the nodes for which `is_there` is true are a majority in both halves of the configuration.
-pub(super) fn has_quorum(conf: &ConfState, is_there: impl Fn(NodeId) -> bool) -> bool {
-    let decides =
-        |half: &[NodeId]| half.is_empty() || 2 * half.iter().filter(|voter| is_there(**voter)).count() > half.len();
-    decides(&conf.voters) && decides(&conf.voters_outgoing)
+/// Whether the nodes for which `is_available` is true are a majority in both halves of the configuration.
+pub(super) fn has_quorum(conf: &ConfState, is_available: impl Fn(NodeId) -> bool) -> bool {
+    let has_majority =
+        |half: &[NodeId]| half.is_empty() || 2 * half.iter().filter(|voter| is_available(**voter)).count() > half.len();
+    has_majority(&conf.voters) && has_majority(&conf.voters_outgoing)
 }

@@ -4,7 +4,7 @@
 //! | file | content |
 //! |---|---|
 //! | `plan` | what a seed stands for: the cluster, its limits, and the schedule of its faults |
-//! | `world`, `agenda` | virtual time, and what happens in it |
+//! | `world`, `event_queue` | virtual time, and what happens in it |
 //! | `machine` | a machine, the process on it, and the application in that process |
 //! | `round` | one round of a process: its node handles events, and the simulator carries out the outputs |
 //! | `lifecycle` | how processes start, crash, stop and close |
@@ -35,7 +35,6 @@
 // The simulator is a test: if it is wrong itself, it may panic.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-mod agenda;
 mod application;
 mod checkers;
 #[cfg(feature = "mutants")]
@@ -43,6 +42,7 @@ pub mod cli;
 mod clock;
 mod disk;
 mod event;
+mod event_queue;
 mod group_remotes;
 mod groups;
 pub mod guest;

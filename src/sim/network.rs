@@ -13,7 +13,7 @@ use crate::transport::{Hello, NetworkEvent};
 pub type MachineId = usize;
 
 /// The first machine number of clients without a replica. Events for the checkers treat such clients as machines.
-pub const REMOTES: MachineId = 1 << 16;
+pub const FIRST_REMOTE: MachineId = 1 << 16;
 
 /// The number of a connection. It is unique within a run.
 pub type ConnectionId = u64;
@@ -25,11 +25,11 @@ pub const ACCEPTOR: usize = 1;
 
 /// A process: its machine, and which start on that machine it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct ProcessId {
     /// The machine.
     pub machine: MachineId,
     /// The number of the start. It grows by one with each start on that machine.
-    pub incarnation: u64,
+    pub start_number: u64,
 }
 
 /// What one end of a connection sends.
@@ -37,7 +37,7 @@ pub struct Place {
 pub struct OutgoingStream {
     /// The packets on their way, oldest first.
     pub queue: VecDeque<Packet>,
-    /// When the last of them arrives.
+    /// When the last of these packets arrives.
     pub last_arrival: Time,
     /// How many packets are held back by a blocked link. They are delivered when the link works again.
     pub stalled: usize,
@@ -47,23 +47,23 @@ pub struct OutgoingStream {
 #[derive(Debug)]
 pub struct Connection {
     /// The two processes, indexed by [`DIALLER`] and [`ACCEPTOR`], as are the other arrays.
-    pub ends: [Place; 2],
-    /// The hello messages of both.
+    pub ends: [ProcessId; 2],
+    /// The hello message of each end.
     pub hellos: [Rc<Hello>; 2],
-    /// Which of them still have the connection open.
+    /// Whether each end still has the connection open.
     pub open: [bool; 2],
-    /// What each of them sends.
+    /// The packets that each end sends.
     pub streams: [OutgoingStream; 2],
     /// When the dialled process answered.
     pub since: Time,
-    /// Whether it stays open but carries nothing any more. Each end has to detect that by itself.
+    /// Whether the connection stays open but carries nothing any more. Each end has to detect that by itself.
     pub is_dead: bool,
 }
 
 impl Connection {
     /// The end that belongs to this process.
-    pub fn end_of(&self, place: Place) -> usize {
-        if self.ends[DIALLER] == place {
+    pub fn end_of(&self, pid: ProcessId) -> usize {
+        if self.ends[DIALLER] == pid {
             DIALLER
         } else {
             ACCEPTOR
@@ -82,20 +82,20 @@ pub struct MachineLink {
 
 /// All links and connections.
 #[derive(Debug, Default)]
-pub struct Wires {
+pub struct SimulatedNetwork {
     /// The connections that have at least one open end.
     pub connections: BTreeMap<ConnectionId, Connection>,
     links: BTreeMap<(MachineId, MachineId), MachineLink>,
     /// How many of 1,000 packets are lost.
     pub loss_per_mille: u32,
     /// Packets of a broken connection that will be sent again on the next one: sender, receiver, packets.
-    pub replays: Vec<(Place, Place, Vec<Packet>)>,
+    pub replays: Vec<(ProcessId, ProcessId, Vec<Packet>)>,
     /// The newest connection on which a packet has arrived, by sender and receiver.
     pub newest: BTreeMap<(MachineId, MachineId), ConnectionId>,
-    next: ConnectionId,
+    last_id: ConnectionId,
 }
 
-impl Wires {
+impl SimulatedNetwork {
     /// The link from one machine to another.
     pub fn link(&mut self, from: MachineId, to: MachineId) -> &mut MachineLink {
         self.links.entry((from, to)).or_default()
@@ -112,18 +112,18 @@ impl Wires {
     }
 
     /// Ends all faults of the links.
-    pub fn mend(&mut self) {
+    pub fn heal(&mut self) {
         self.links.clear();
         self.loss_per_mille = 0;
     }
 
     /// The connections between two machines.
     pub fn between(&self, one: MachineId, other: MachineId) -> Vec<ConnectionId> {
-        let are_theirs = |connection: &Connection| {
-            let [dialler, acceptor] = connection.ends.map(|place| place.machine);
+        let is_between = |connection: &Connection| {
+            let [dialler, acceptor] = connection.ends.map(|pid| pid.machine);
             (dialler, acceptor) == (one, other) || (dialler, acceptor) == (other, one)
         };
-        self.connections.iter().filter(|(_, connection)| are_theirs(connection)).map(|(id, _)| *id).collect()
+        self.connections.iter().filter(|(_, connection)| is_between(connection)).map(|(id, _)| *id).collect()
     }
 
     /// Takes the packets that were held back by links which now work again. Returns the connection and the sending end
@@ -133,8 +133,8 @@ impl Wires {
         let mut stalled = Vec::new();
         for (id, connection) in connections {
             for sender in [DIALLER, ACCEPTOR] {
-                let way = (connection.ends[sender].machine, connection.ends[1 - sender].machine);
-                if links.get(&way).is_none_or(|link| link.blocked == 0) {
+                let direction = (connection.ends[sender].machine, connection.ends[1 - sender].machine);
+                if links.get(&direction).is_none_or(|link| link.blocked == 0) {
                     let count = std::mem::take(&mut connection.streams[sender].stalled);
                     stalled.extend(std::iter::repeat_n((*id, sender), count));
                 }
@@ -144,12 +144,18 @@ impl Wires {
     }
 
     /// Adds a connection that the acceptor has admitted. The dialler receives the acceptor's answer at time `answered`.
-    pub fn connect(&mut self, since: Time, ends: [Place; 2], hellos: [Rc<Hello>; 2], answered: Time) -> ConnectionId {
-        self.next += 1;
+    pub fn connect(
+        &mut self,
+        since: Time,
+        ends: [ProcessId; 2],
+        hellos: [Rc<Hello>; 2],
+        answered: Time,
+    ) -> ConnectionId {
+        self.last_id += 1;
         let streams = [OutgoingStream::default(), OutgoingStream { last_arrival: answered, ..Default::default() }];
         let connection = Connection { ends, hellos, open: [true, true], streams, since, is_dead: false };
-        self.connections.insert(self.next, connection);
-        self.next
+        self.connections.insert(self.last_id, connection);
+        self.last_id
     }
 }
 
@@ -160,15 +166,16 @@ pub struct PeerConnections {
     pub dialled: Option<ConnectionId>,
     /// The connections that the peer dialled, oldest first.
     pub inbound: Vec<ConnectionId>,
-    /// The peer's newest start, unless it is known to have ended: its boot number, and the machine at which this
-    /// process has dialled it. If that machine refuses a connection, the start has ended (`transport::peer::ended`).
+    /// The boot number of the peer's newest process, and the machine at which this process has dialled it. `None` if
+    /// the peer's process is known to have ended. It has ended if that machine refuses a connection
+    /// (`transport::peer::ended`).
     pub start: Option<(u64, Option<MachineId>)>,
     /// The route that was last reported to the node.
     pub reported: Option<ConnectionId>,
     /// The pause before the next attempt to dial.
     pub pause: Time,
     /// Whether an attempt to dial is under way or scheduled.
-    pub dialling: bool,
+    pub is_dialling: bool,
 }
 
 impl PeerConnections {
@@ -190,7 +197,7 @@ impl PeerConnections {
 }
 
 /// The event that a packet causes at its receiver.
-pub fn arrived(from: NodeId, packet: Packet) -> NetworkEvent {
+pub fn event_of_packet(from: NodeId, packet: Packet) -> NetworkEvent {
     match packet {
         Packet::Raft(group, message) => NetworkEvent::Raft { from, group, messages: vec![*message] },
         Packet::Forward(group, command) => NetworkEvent::Propose { from, group, commands: vec![command] },
@@ -203,6 +210,6 @@ pub fn arrived(from: NodeId, packet: Packet) -> NetworkEvent {
 }
 
 /// The event that the route to `peer` has changed: packets on their way may be lost.
-pub fn rerouted(peer: NodeId) -> NetworkEvent {
-    NetworkEvent::Routed { peer, connection: 0, lost: true }
+pub fn route_changed_event(peer: NodeId) -> NetworkEvent {
+    NetworkEvent::Rerouted { peer, connection: 0, lost: true }
 }

@@ -108,14 +108,14 @@ impl Objects {
     }
 
     /// Copies the objects with these keys from `other`.
-    pub fn follow(&mut self, other: &Self, keys: impl IntoIterator<Item = Key>) {
+    pub fn copy_from(&mut self, other: &Self, keys: impl IntoIterator<Item = Key>) {
         self.0.extend(keys.into_iter().filter_map(|key| Some((key, other.0.get(&key)?.clone()))));
     }
 }
 
 impl Objects {
     /// Encodes all objects as words.
-    pub fn put(&self, words: &mut Vec<u64>) {
+    pub fn encode_words(&self, words: &mut Vec<u64>) {
         words.push(self.0.len() as u64);
         for (key, object) in &self.0 {
             words.push(*key);
@@ -130,8 +130,8 @@ impl Objects {
         }
     }
 
-    /// Decodes what [`Self::put`] encoded. Returns `None` if words are missing or left over.
-    pub fn take(words: &mut impl Iterator<Item = u64>) -> Option<Self> {
+    /// Decodes what [`Self::encode_words`] encoded. Returns `None` if words are missing or left over.
+    pub fn decode_words(words: &mut impl Iterator<Item = u64>) -> Option<Self> {
         let mut objects = BTreeMap::new();
         for _ in 0..words.next()? {
             let key = words.next()?;
@@ -153,7 +153,7 @@ impl Objects {
 }
 
 /// The size of a command without its padding.
-pub const LEN: usize = 40;
+pub const UNPADDED_BYTES: usize = 40;
 
 /// Encodes a command for the log: the number of its call, the operation, and padding.
 pub fn encode(call: u64, operation: Operation, padding: usize) -> Vec<u8> {
@@ -165,11 +165,11 @@ pub fn encode(call: u64, operation: Operation, padding: usize) -> Vec<u8> {
         ObjectAction::Pop => (4, 0, 0),
         ObjectAction::Read => (5, 0, 0),
     };
-    let mut bytes = Vec::with_capacity(LEN + padding);
+    let mut bytes = Vec::with_capacity(UNPADDED_BYTES + padding);
     for word in [call, operation.key, kind, first, second] {
         bytes.extend_from_slice(&u64::to_le_bytes(word));
     }
-    bytes.resize(LEN + padding, 0);
+    bytes.resize(UNPADDED_BYTES + padding, 0);
     bytes
 }
 

@@ -1,33 +1,33 @@
-//! The operator, who changes the members. Machines join with empty disks, are promoted, demoted and removed, one at a
-//! time or several at once, through any node. The operator chooses from the members that the called node knows, which
-//! may be out of date.
+//! The operator, who changes the members. The operator adds machines with empty disks, and promotes, demotes and
+//! removes members. A request goes to any node, and concerns one member or several. The operator chooses from the
+//! members that the called node knows, which may be out of date.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock::{Time, MS, SECOND};
-use super::event::{ChangeEnded, MachineEvent};
-use super::machine::{name, Image, Process};
+use super::event::{ChangeOutcome, MachineEvent};
+use super::machine::{name, Process, StorageImage};
 use super::members::has_quorum;
 use super::network::MachineId;
-use super::plan::{JoinId, PlannedChange, Target, HEALED};
+use super::plan::{JoinId, PlannedChange, Target, HEALED_AT};
 use super::world::{ScheduledEvent, World};
-use crate::driver::options::Joins;
+use crate::driver::options::JoinOptions;
 use crate::engine::formation::Identity;
 use crate::engine::membership::{Change, Member, Membership, Metadata};
 use crate::engine::{NodeId, Token, BOOTSTRAP};
-use crate::node::initiative::{runs_under, NAME};
+use crate::node::auto_changes::{running_member_named, NAME_KEY};
 use crate::node::Routes as _;
 use crate::port::Request;
 
 /// The token of the operator's first call. Clients' calls and leadership transfers have lower tokens.
-pub const FIRST: Token = 1 << 49;
+pub const FIRST_TOKEN: Token = 1 << 49;
 
 /// The distance between the ids that the operator chooses. The ids that the cluster chooses lie between them.
 const ID_STEP: NodeId = 1000;
 
 /// A request that will be repeated.
 #[derive(Clone, Debug)]
-pub(super) struct Again {
+pub(super) struct ChangeRetry {
     /// The machine through which it is repeated.
     at: MachineId,
     request: ChangeRequest,
@@ -39,7 +39,7 @@ pub(super) struct Again {
 struct ChangeRequest {
     changes: Vec<Change>,
     /// The machine that is started when the cluster has chosen an id for it.
-    joins: Option<Newcomer>,
+    joins: Option<JoiningMachine>,
     /// Whether the cluster must refuse the request.
     is_impossible: bool,
 }
@@ -47,39 +47,39 @@ struct ChangeRequest {
 impl ChangeRequest {
     /// Whether a machine joins by name.
     fn is_by_name(&self) -> bool {
-        self.joins.as_ref().is_some_and(|joins| joins.by.is_some())
+        self.joins.as_ref().is_some_and(|joins| joins.by_name.is_some())
     }
 }
 
 /// A machine that joins.
 #[derive(Clone, Debug)]
-struct Newcomer {
+struct JoiningMachine {
     machine: MachineId,
     /// The name and the new data directory, if it joins by name.
-    by: Option<Joins>,
+    by_name: Option<JoinOptions>,
 }
 
 struct OperatorCall {
     machine: MachineId,
-    again: Option<Again>,
-    joins: Option<Newcomer>,
+    retry: Option<ChangeRetry>,
+    joins: Option<JoiningMachine>,
 }
 
 /// The state of the operator.
 #[derive(Default)]
 pub(super) struct Operator {
-    open: BTreeMap<Token, OperatorCall>,
+    pending: BTreeMap<Token, OperatorCall>,
     calls: Token,
     ids: NodeId,
     has_moved: bool,
     /// The data directories of machines that have joined by name.
-    made: BTreeSet<Identity>,
+    created_identities: BTreeSet<Identity>,
 }
 
 impl Operator {
     /// How many calls are pending on this machine.
     pub fn open_calls(&self, machine: MachineId) -> usize {
-        self.open.values().filter(|call| call.machine == machine).count()
+        self.pending.values().filter(|call| call.machine == machine).count()
     }
 
     fn new_id(&mut self) -> NodeId {
@@ -98,22 +98,23 @@ struct KnownMembers {
 impl World {
     /// The process on a machine, if its application can ask for a membership change: it runs, and its node is part of
     /// the cluster.
-    fn caller(&self, machine: MachineId) -> Option<&Process> {
-        let at = &self.machines[machine];
-        let process = at.process.as_ref().filter(|_| self.may_call(machine) && !at.is_written_off)?;
+    fn calling_process(&self, machine: MachineId) -> Option<&Process> {
+        let machine_state = &self.machines[machine];
+        let process =
+            machine_state.process.as_ref().filter(|_| self.may_call(machine) && !machine_state.is_written_off)?;
         process.is_formed().then_some(process)
     }
 
     /// The operator asks for a membership change.
-    pub(super) fn ask_for_change(&mut self, at: Target, ask: PlannedChange, timeout: Option<Time>, twice: bool) {
+    pub(super) fn request_change(&mut self, at: Target, planned: PlannedChange, timeout: Option<Time>, twice: bool) {
         let machine = self.resolve(at);
-        let Some(process) = self.caller(machine) else { return };
+        let Some(process) = self.calling_process(machine) else { return };
         let conf = process.node.replica.engine.conf_state();
         let membership = process.node.replica.engine.membership().clone();
         let learners = membership.members.keys().copied().filter(|id| !conf.voters.contains(id)).collect();
         let view = KnownMembers { membership, voters: conf.voters, learners };
-        let Some(request) = self.choose(&view, ask) else { return };
-        if !request.is_impossible && !self.survives(&request.changes) {
+        let Some(request) = self.choose_request(&view, planned) else { return };
+        if !request.is_impossible && !self.keeps_quorum_after(&request.changes) {
             return;
         }
         // The promotion of a learner that never catches up would not end without a deadline.
@@ -121,29 +122,31 @@ impl World {
         let timeout = if promotes || request.is_impossible { timeout.or(Some(3 * SECOND)) } else { timeout };
         if twice {
             // The answer was lost or is late: the operator repeats the request, through the same node or another one.
-            let again = self.through_any(&request, timeout);
+            let retry = self.retry_on_any_machine(&request, timeout);
             let later = self.now + self.rng.u64(1..3000) * MS;
-            self.schedule(later, ScheduledEvent::AskAgain(Box::new(again)));
+            self.schedule(later, ScheduledEvent::RetryChange(Box::new(retry)));
         }
         // A machine that joins by name repeats its request until it is a member, or until the node that it asks is
         // down.
         let repeats = request.is_by_name() || !request.is_impossible && self.rng.bool();
-        let again = repeats.then(|| self.through_any(&request, timeout));
-        self.call_for_change(machine, request, timeout, again);
+        let retry = repeats.then(|| self.retry_on_any_machine(&request, timeout));
+        self.call_for_change(machine, request, timeout, retry);
     }
 
     /// The same request, to be repeated through any machine.
-    fn through_any(&mut self, request: &ChangeRequest, timeout: Option<Time>) -> Again {
-        Again { at: self.rng.usize(0..self.plan.machines()), request: request.clone(), timeout }
+    fn retry_on_any_machine(&mut self, request: &ChangeRequest, timeout: Option<Time>) -> ChangeRetry {
+        ChangeRetry { at: self.rng.usize(0..self.plan.machines()), request: request.clone(), timeout }
     }
 
     /// The operator repeats a request.
-    pub(super) fn ask_again(&mut self, again: Again) {
-        let Again { at, request, timeout } = again;
-        if self.now < HEALED && self.caller(at).is_some() && (request.is_impossible || self.survives(&request.changes))
+    pub(super) fn retry_change(&mut self, retry: ChangeRetry) {
+        let ChangeRetry { at, request, timeout } = retry;
+        if self.now < HEALED_AT
+            && self.calling_process(at).is_some()
+            && (request.is_impossible || self.keeps_quorum_after(&request.changes))
         {
-            let again = request.is_by_name().then(|| self.through_any(&request, timeout));
-            self.call_for_change(at, request, timeout, again);
+            let retry = request.is_by_name().then(|| self.retry_on_any_machine(&request, timeout));
+            self.call_for_change(at, request, timeout, retry);
         }
     }
 
@@ -152,30 +155,30 @@ impl World {
         machine: MachineId,
         request: ChangeRequest,
         timeout: Option<Time>,
-        again: Option<Again>,
+        retry: Option<ChangeRetry>,
     ) {
-        let Some(process) = self.caller(machine) else { return };
+        let Some(process) = self.calling_process(machine) else { return };
         // The name of a running member is refused, as in `driver::node::admin`.
-        if let Some(Joins { name, identity: Some(identity) }) =
-            request.joins.as_ref().and_then(|joins| joins.by.as_ref())
+        if let Some(JoinOptions { name, identity: Some(identity) }) =
+            request.joins.as_ref().and_then(|joins| joins.by_name.as_ref())
         {
-            let runs = |id| id == process.id || process.known().is_connected(id);
-            if runs_under(name, *identity, process.node.replica.engine.membership(), runs).is_some() {
-                return self.ask_later(again);
+            let runs = |id| id == process.id || process.routes().is_connected(id);
+            if running_member_named(name, *identity, process.node.replica.engine.membership(), runs).is_some() {
+                return self.schedule_retry(retry);
             }
         }
         let members = process.node.replica.engine.membership().members.keys().copied().collect::<Vec<_>>();
-        let token = FIRST + self.callers.operator.calls;
+        let token = FIRST_TOKEN + self.callers.operator.calls;
         self.callers.operator.calls += 1;
         let (deadline_ns, deadline) = self.deadline(machine, timeout);
         let ChangeRequest { mut changes, joins, .. } = request;
-        // Most calls leave their number in the metadata of a member, so that the checkers find them in the log.
+        // Most calls store their number in the metadata of a member, so that the checkers find them in the log.
         if self.rng.u32(0..4) > 0 {
-            self.mark(&mut changes, &members, token);
+            self.tag_with_call(&mut changes, &members, token);
         }
         for change in &mut changes {
-            // A new learner gets a placeholder if its call left no number. Otherwise a member that is added again would
-            // keep its metadata, with the number of an earlier call.
+            // A new learner gets placeholder metadata if the call did not store its number there. Otherwise a member
+            // that is added again would keep its metadata, with the number of an earlier call.
             match change {
                 Change::AddLearner { id: 1.., member } if member.metadata.is_empty() => {
                     member.metadata.insert("call".to_owned(), "unknown".to_owned());
@@ -186,99 +189,105 @@ impl World {
         self.trace.note(self.now, &[23, token, machine as u64], || {
             format!("the operator on machine {machine}: call {token}, {changes:?}, until {deadline:?}")
         });
-        self.callers.operator.open.insert(token, OperatorCall { machine, again, joins });
-        self.report(machine, &MachineEvent::CalledForChange { call: token, deadline, changes: &changes });
-        self.ask(machine, Request::Change { token, changes, is_guarded: false, deadline_ns });
+        self.callers.operator.pending.insert(token, OperatorCall { machine, retry, joins });
+        self.report(machine, &MachineEvent::ChangeCalled { call: token, deadline, changes: &changes });
+        self.send_request(machine, Request::Change { token, changes, is_guarded: false, deadline_ns });
     }
 
-    fn mark(&mut self, changes: &mut Vec<Change>, members: &[NodeId], token: Token) {
-        let note = Metadata::from([("call".to_owned(), token.to_string())]);
+    fn tag_with_call(&mut self, changes: &mut Vec<Change>, members: &[NodeId], token: Token) {
+        let metadata = Metadata::from([("call".to_owned(), token.to_string())]);
         if let [Change::AddLearner { member, .. }] = changes.as_mut_slice() {
-            member.metadata.extend(note);
+            member.metadata.extend(metadata);
             return;
         }
-        let is_touched = |id: &NodeId| changes.iter().any(|change| concerns(change) == *id);
+        let is_touched = |id: &NodeId| changes.iter().any(|change| member_of(change) == *id);
         let others = members.iter().copied().filter(|id| !is_touched(id)).collect::<Vec<_>>();
-        if let Some(id) = self.one_of(&others) {
-            changes.push(Change::Update { id, identity: 0, address: String::new(), metadata: Some(note) });
+        if let Some(id) = self.pick_one(&others) {
+            changes.push(Change::Update { id, identity: 0, address: String::new(), metadata: Some(metadata) });
         }
     }
 
     /// A call for a membership change ends.
-    pub(super) fn end_change(&mut self, token: Token, how: &ChangeEnded) {
-        let Some(OperatorCall { machine: asked, again, joins }) = self.callers.operator.open.remove(&token) else {
+    pub(super) fn end_change(&mut self, token: Token, how: &ChangeOutcome) {
+        let Some(OperatorCall { machine: called_machine, retry, joins }) = self.callers.operator.pending.remove(&token)
+        else {
             return;
         };
         self.trace.note(self.now, &[24, token], || format!("call {token} ends: {how:?}"));
-        self.figures.changes += u64::from(matches!(how, ChangeEnded::Done { .. }));
-        self.report(asked, &MachineEvent::ChangeCallEnded { call: token, how });
-        if let ChangeEnded::Done { ids, .. } = how {
+        self.figures.changes += u64::from(matches!(how, ChangeOutcome::Done { .. }));
+        self.report(called_machine, &MachineEvent::ChangeCallEnded { call: token, how });
+        if let ChangeOutcome::Done { ids, .. } = how {
             self.readmit_empty_nodes(ids);
         }
         match (how, joins) {
-            (ChangeEnded::Done { ids, .. }, Some(Newcomer { machine, by })) => {
+            (ChangeOutcome::Done { ids, .. }, Some(JoiningMachine { machine, by_name })) => {
                 // A data directory is created only once. If it was lost, the answer to a repeated request must not
                 // create another one with the same identity.
-                let identity = by.as_ref().and_then(|by| by.identity);
-                let is_made = identity.is_some_and(|identity| self.callers.operator.made.contains(&identity));
-                if self.is_free(machine) && !is_made && self.now < HEALED {
-                    self.callers.operator.made.extend(identity);
-                    self.begin_newcomer(machine, ids[0], by, Some(asked));
+                let identity = by_name.as_ref().and_then(|by_name| by_name.identity);
+                let is_created =
+                    identity.is_some_and(|identity| self.callers.operator.created_identities.contains(&identity));
+                if self.is_free(machine) && !is_created && self.now < HEALED_AT {
+                    self.callers.operator.created_identities.extend(identity);
+                    self.start_joining_node(machine, ids[0], by_name, Some(called_machine));
                 }
             }
-            (ChangeEnded::Done { .. }, None) | (ChangeEnded::Out, _) => {}
-            _ => self.ask_later(again),
+            (ChangeOutcome::Done { .. }, None) | (ChangeOutcome::Out, _) => {}
+            _ => self.schedule_retry(retry),
         }
     }
 
     /// Counts these new members as healthy again if a recovery had excluded them and their logs are empty.
     fn readmit_empty_nodes(&mut self, ids: &[NodeId]) {
         for machine in 0..self.machines.len() {
-            let at = &self.machines[machine];
-            let process = at.process.as_ref().filter(|process| ids.contains(&process.id));
-            let knows_nothing =
+            let machine_state = &self.machines[machine];
+            let process = machine_state.process.as_ref().filter(|process| ids.contains(&process.id));
+            let has_empty_log =
                 process.is_some_and(|process| process.node.replica.engine.status().last_index == BOOTSTRAP.0);
-            if at.has_old_disk && at.is_written_off && knows_nothing && self.checkers.joins(machine) {
-                let at = &mut self.machines[machine];
-                (at.has_old_disk, at.is_written_off) = (false, false);
+            if machine_state.has_old_disk
+                && machine_state.is_written_off
+                && has_empty_log
+                && self.checkers.readmit(machine)
+            {
+                let machine_state = &mut self.machines[machine];
+                (machine_state.has_old_disk, machine_state.is_written_off) = (false, false);
             }
         }
     }
 
-    fn ask_later(&mut self, again: Option<Again>) {
-        if let Some(again) = again {
+    fn schedule_retry(&mut self, retry: Option<ChangeRetry>) {
+        if let Some(retry) = retry {
             let later = self.now + self.rng.u64(1..2000) * MS;
-            self.schedule(later, ScheduledEvent::AskAgain(Box::new(again)));
+            self.schedule(later, ScheduledEvent::RetryChange(Box::new(retry)));
         }
     }
 
     /// A process has ended, and its pending calls with it.
     pub(super) fn lose_changes(&mut self, machine: MachineId) {
         let lost =
-            self.callers.operator.open.iter().filter(|(_, call)| call.machine == machine).map(|(token, _)| *token);
+            self.callers.operator.pending.iter().filter(|(_, call)| call.machine == machine).map(|(token, _)| *token);
         for token in lost.collect::<Vec<_>>() {
-            self.end_change(token, &ChangeEnded::Lost);
+            self.end_change(token, &ChangeOutcome::Lost);
         }
     }
 
-    fn one_of<T: Copy>(&mut self, from: &[T]) -> Option<T> {
+    fn pick_one<T: Copy>(&mut self, from: &[T]) -> Option<T> {
         (!from.is_empty()).then(|| from[self.rng.usize(0..from.len())])
     }
 
-    fn choose(&mut self, view: &KnownMembers, ask: PlannedChange) -> Option<ChangeRequest> {
+    fn choose_request(&mut self, view: &KnownMembers, planned: PlannedChange) -> Option<ChangeRequest> {
         let request = |changes| Some(ChangeRequest { changes, joins: None, is_impossible: false });
-        match ask {
-            PlannedChange::Join { machine, id } => self.choose_newcomer(view, machine, id),
+        match planned {
+            PlannedChange::Join { machine, id } => self.choose_join(view, machine, id),
             PlannedChange::JoinByName { machine } => self.choose_join_by_name(machine),
-            PlannedChange::Promote => match self.one_of(&view.learners) {
+            PlannedChange::Promote => match self.pick_one(&view.learners) {
                 Some(learner) => request(vec![Change::Promote(learner)]),
-                None => self.choose_newcomer(view, 0, JoinId::New),
+                None => self.choose_join(view, 0, JoinId::New),
             },
-            PlannedChange::Demote => request(vec![Change::Demote(self.one_of(&view.voters)?)]),
+            PlannedChange::Demote => request(vec![Change::Demote(self.pick_one(&view.voters)?)]),
             PlannedChange::Remove => request(vec![Change::Remove(self.choose_removed(view)?)]),
             PlannedChange::Replace => {
-                let Some(learner) = self.one_of(&view.learners) else {
-                    return self.choose_newcomer(view, 0, JoinId::New);
+                let Some(learner) = self.pick_one(&view.learners) else {
+                    return self.choose_join(view, 0, JoinId::New);
                 };
                 let leaves = self.choose_removed(view).filter(|id| *id != learner)?;
                 let leaves = if self.rng.bool() { Change::Remove(leaves) } else { Change::Demote(leaves) };
@@ -297,7 +306,7 @@ impl World {
                 });
                 request(changes.collect())
             }
-            PlannedChange::Note => self.choose_note(view),
+            PlannedChange::Note => self.choose_update(view),
         }
     }
 
@@ -306,16 +315,16 @@ impl World {
         let members = view.membership.members.keys().copied().collect::<Vec<_>>();
         let lost = members.iter().copied().filter(|id| !self.is_healthy(*id)).collect::<Vec<_>>();
         if !lost.is_empty() && self.rng.u32(0..4) > 0 {
-            return self.one_of(&lost);
+            return self.pick_one(&lost);
         }
-        self.one_of(&members)
+        self.pick_one(&members)
     }
 
     /// Chooses a change that affects no vote, or one that is impossible.
-    fn choose_note(&mut self, view: &KnownMembers) -> Option<ChangeRequest> {
+    fn choose_update(&mut self, view: &KnownMembers) -> Option<ChangeRequest> {
         let bound = view.membership.members.iter().filter(|(_, member)| member.identity != 0);
         let bound = bound.map(|(id, member)| (*id, member.identity)).collect::<Vec<_>>();
-        let (id, identity) = self.one_of(&bound)?;
+        let (id, identity) = self.pick_one(&bound)?;
         let (change, is_impossible) = match self.rng.u32(0..3) {
             0 => {
                 let metadata = Some(Metadata::from([("zone".to_owned(), self.rng.u32(0..3).to_string())]));
@@ -332,24 +341,28 @@ impl World {
 
     /// Whether a machine runs no member: it never did, its node was removed, or its disk is lost.
     fn is_free(&self, machine: MachineId) -> bool {
-        let at = &self.machines[machine];
-        let is_no_member = !self.newest_members().membership.members.contains_key(&at.node)
-            && at.process.as_ref().is_none_or(|process| !process.is_formed());
-        !at.runs || at.is_written_off || is_no_member && machine >= self.plan.nodes
+        let machine_state = &self.machines[machine];
+        let is_no_member = !self.newest_members().membership.members.contains_key(&machine_state.node)
+            && machine_state.process.as_ref().is_none_or(|process| !process.is_formed());
+        !machine_state.should_run || machine_state.is_written_off || is_no_member && machine >= self.plan.nodes
     }
 
-    fn choose_newcomer(&mut self, view: &KnownMembers, machine: MachineId, id: JoinId) -> Option<ChangeRequest> {
+    fn choose_join(&mut self, view: &KnownMembers, machine: MachineId, id: JoinId) -> Option<ChangeRequest> {
         let machine = self.free_machine(machine)?;
         let used = view.membership.retired.intervals().iter().map(|(first, _)| *first).collect::<Vec<_>>();
-        let used = self.one_of(&used).filter(|_| id == JoinId::Used);
+        let used = self.pick_one(&used).filter(|_| id == JoinId::Used);
         let address = self.address(machine);
         let member = Member { address, ..Default::default() };
         if id == JoinId::Open {
             let changes = vec![Change::AddLearner { id: 0, member }];
-            return Some(ChangeRequest { changes, joins: Some(Newcomer { machine, by: None }), is_impossible: false });
+            return Some(ChangeRequest {
+                changes,
+                joins: Some(JoiningMachine { machine, by_name: None }),
+                is_impossible: false,
+            });
         }
         let id = used.unwrap_or_else(|| self.callers.operator.new_id());
-        self.begin_newcomer(machine, id, None, None);
+        self.start_joining_node(machine, id, None, None);
         // The cluster never accepts a node with the id of a removed member.
         self.machines[machine].is_written_off = used.is_some();
         Some(ChangeRequest {
@@ -363,12 +376,12 @@ impl World {
     fn choose_join_by_name(&mut self, machine: MachineId) -> Option<ChangeRequest> {
         let machine = self.free_machine(machine)?;
         let (name, identity) = (name(machine), self.rng.u128(1..));
-        let metadata = Metadata::from([(NAME.to_owned(), name.clone())]);
+        let metadata = Metadata::from([(NAME_KEY.to_owned(), name.clone())]);
         let member =
-            Member { identity, address: self.address(machine), metadata, seeks_vote: true, ..Member::default() };
-        let by = Some(Joins { name, identity: Some(identity) });
+            Member { identity, address: self.address(machine), metadata, auto_promote: true, ..Member::default() };
+        let by_name = Some(JoinOptions { name, identity: Some(identity) });
         let changes = vec![Change::AddLearner { id: 0, member }];
-        Some(ChangeRequest { changes, joins: Some(Newcomer { machine, by }), is_impossible: false })
+        Some(ChangeRequest { changes, joins: Some(JoiningMachine { machine, by_name }), is_impossible: false })
     }
 
     fn free_machine(&self, first: MachineId) -> Option<MachineId> {
@@ -378,15 +391,21 @@ impl World {
 
     /// Starts a node on a machine with an empty disk. Its list of members has the current members, the node that
     /// answered the operator, and the new node itself.
-    fn begin_newcomer(&mut self, machine: MachineId, id: NodeId, by: Option<Joins>, answered: Option<MachineId>) {
+    fn start_joining_node(
+        &mut self,
+        machine: MachineId,
+        id: NodeId,
+        by_name: Option<JoinOptions>,
+        answered: Option<MachineId>,
+    ) {
         self.kill(machine, SECOND);
         let members = self.newest_members().membership.members;
-        let reached = |id: NodeId| {
+        let with_address = |id: NodeId| {
             let machines = 0..self.plan.machines();
             let host = machines.filter(|host| *host != machine).find(|host| self.machines[*host].node == id)?;
             Some((id, self.address(host)))
         };
-        let mut listed = members.into_keys().filter_map(reached).collect::<BTreeMap<_, _>>();
+        let mut listed = members.into_keys().filter_map(with_address).collect::<BTreeMap<_, _>>();
         if let Some(answered) = answered.filter(|answered| *answered != machine) {
             listed.insert(self.machines[answered].node, self.address(answered));
         }
@@ -395,24 +414,29 @@ impl World {
             return;
         }
         listed.insert(id, self.address(machine));
-        let at = &mut self.machines[machine];
-        at.storage.put_back(Image::default());
-        at.storage.copies.clear();
-        (at.node, at.launch.listed, at.launch.wrong_members) = (id, listed, None);
-        (at.runs, at.is_written_off, at.has_old_disk, at.faults.disk_fails) = (true, false, false, false);
-        self.checkers.joins(machine);
+        let machine_state = &mut self.machines[machine];
+        machine_state.storage.restore_image(StorageImage::default());
+        machine_state.storage.copies.clear();
+        (machine_state.node, machine_state.launch.listed, machine_state.launch.wrong_members) = (id, listed, None);
+        (
+            machine_state.should_run,
+            machine_state.is_written_off,
+            machine_state.has_old_disk,
+            machine_state.faults.disk_fails,
+        ) = (true, false, false, false);
+        self.checkers.readmit(machine);
         self.figures.joined += 1;
-        self.figures.named += u64::from(by.is_some());
-        self.machines[machine].launch.joins = by;
+        self.figures.joined_by_name += u64::from(by_name.is_some());
+        self.machines[machine].launch.joins = by_name;
         let begins = self.now + self.rng.u64(0..2000) * MS;
         self.start_at(machine, begins);
     }
 
     /// Whether a quorum of the voters is healthy after these changes, according to the newest members.
-    fn survives(&self, changes: &[Change]) -> bool {
+    fn keeps_quorum_after(&self, changes: &[Change]) -> bool {
         let mut newest = self.newest_members();
         for change in changes {
-            let id = concerns(change);
+            let id = member_of(change);
             match change {
                 Change::Promote(_) if !newest.conf.voters.contains(&id) => newest.conf.voters.push(id),
                 Change::Demote(_) | Change::Remove(_) => newest.conf.voters.retain(|voter| *voter != id),
@@ -425,7 +449,7 @@ impl World {
     /// Restarts a node at another address. This happens once in a run: two nodes that moved at the same time would not
     /// find each other until one of them is started with a new list.
     pub(super) fn move_node(&mut self, machine: MachineId, down: Time) {
-        if self.callers.operator.has_moved || self.caller(machine).is_none() {
+        if self.callers.operator.has_moved || self.calling_process(machine).is_none() {
             return;
         }
         self.callers.operator.has_moved = true;
@@ -440,18 +464,20 @@ impl World {
     pub(super) fn move_all(&mut self, down: Time) {
         let machines = 0..self.plan.machines();
         machines.clone().for_each(|machine| self.machines[machine].launch.port += 1);
-        // If two machines have the same id, the address of the one that has not lost its disk counts.
+        // If two machines have the same id, the list gets the address of the machine that has not lost its disk.
         let (lost, kept) = machines.clone().partition::<Vec<_>, _>(|machine| self.machines[*machine].is_written_off);
-        let places = lost.into_iter().chain(kept).map(|machine| (self.machines[machine].node, self.address(machine)));
-        let places = places.collect::<BTreeMap<_, _>>();
+        let addresses =
+            lost.into_iter().chain(kept).map(|machine| (self.machines[machine].node, self.address(machine)));
+        let addresses = addresses.collect::<BTreeMap<_, _>>();
         let members = self.newest_members().membership.members;
         for machine in machines {
-            let at = &self.machines[machine];
+            let machine_state = &self.machines[machine];
             // Until the cluster is formed, its members are those on the list.
-            let is_formed = at.process.as_ref().is_some_and(|process| process.is_formed());
-            let listed = at.launch.listed.keys().chain(members.keys().filter(|_| is_formed)).copied();
-            let reached = |id| Some((id, places.get(&id).or_else(|| at.launch.listed.get(&id))?.clone()));
-            let listed = listed.filter_map(reached).collect();
+            let is_formed = machine_state.process.as_ref().is_some_and(|process| process.is_formed());
+            let listed = machine_state.launch.listed.keys().chain(members.keys().filter(|_| is_formed)).copied();
+            let with_address =
+                |id| Some((id, addresses.get(&id).or_else(|| machine_state.launch.listed.get(&id))?.clone()));
+            let listed = listed.filter_map(with_address).collect();
             self.machines[machine].launch.listed = listed;
             self.kill(machine, down);
         }
@@ -459,7 +485,7 @@ impl World {
 }
 
 /// The member that a change concerns; 0 if the cluster chooses its id.
-fn concerns(change: &Change) -> NodeId {
+fn member_of(change: &Change) -> NodeId {
     match change {
         Change::AddLearner { id, .. } | Change::Update { id, .. } => *id,
         Change::Promote(id)
@@ -468,6 +494,6 @@ fn concerns(change: &Change) -> NodeId {
         | Change::Recover(id)
         | Change::Leave(id)
         | Change::Withdraw(id) => *id,
-        Change::Follow(_) => 0,
+        Change::PlacementVersion(_) => 0,
     }
 }

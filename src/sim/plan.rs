@@ -15,7 +15,7 @@ use super::objects;
 use crate::node::{AdminFrom, Tuning};
 
 /// When the last fault ends: from then on, every node that can run does so.
-pub const HEALED: Time = 45 * SECOND;
+pub const HEALED_AT: Time = 45 * SECOND;
 
 /// When the clients make their last calls.
 pub const LAST_CALLS: Time = 54 * SECOND;
@@ -23,8 +23,8 @@ pub const LAST_CALLS: Time = 54 * SECOND;
 /// When the run ends.
 pub const END: Time = 60 * SECOND;
 
-/// Without earlier faults, the cluster has a leader by then.
-pub const LED_FROM: Time = 8 * SECOND;
+/// The time by which the cluster has a leader, if there was no fault before.
+pub const LEADER_ELECTED_BY: Time = 8 * SECOND;
 
 /// The maximum size of a command of a guest (a user's state machine).
 pub const GUEST_BYTES_MAX: usize = 1 << 20;
@@ -58,7 +58,7 @@ pub enum Crash {
     PowerLoss,
 }
 
-/// A membership change that the operator asks for. The members that it concerns are chosen from those at that time.
+/// A membership change that the operator asks for. The operator chooses the affected members during the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlannedChange {
     /// A machine with an empty disk becomes a member: one that never was a member, was removed, or has lost its disk.
@@ -134,7 +134,7 @@ pub enum Fault {
     Cut { from: usize, to: usize, one_way: bool, lasts: Time },
     /// Each packet between two machines is delayed by up to `delay`.
     SlowLink { one: usize, other: usize, delay: Time, lasts: Time },
-    /// Of 1,000 packets this many are lost, on all links.
+    /// All links lose `per_mille` of 1,000 packets.
     Loss { per_mille: u32, lasts: Time },
     /// All connections between two machines break. The last packets may be lost, or be sent again on the next
     /// connection.
@@ -185,14 +185,14 @@ pub enum Since {
 
 /// A fault and its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Scheduled {
+pub struct ScheduledFault {
     /// The moment from which `at` counts.
     pub since: Since,
     pub at: Time,
     pub fault: Fault,
 }
 
-impl std::fmt::Display for Scheduled {
+impl std::fmt::Display for ScheduledFault {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let at = self.at as f64 / SECOND as f64;
         match self.since {
@@ -204,12 +204,12 @@ impl std::fmt::Display for Scheduled {
 
 /// A period in which nothing new begins: clients make no calls, and applications request no locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gap {
+pub struct IdlePeriod {
     pub from: Time,
     pub until: Time,
     /// Whether applications keep their locks during that time. Otherwise they release them at once, and the log does
     /// not grow.
-    pub holds: bool,
+    pub keeps_locks: bool,
 }
 
 /// Everything that a seed decides before the run begins.
@@ -228,7 +228,7 @@ pub struct Plan {
     /// How many clients each machine has.
     pub clients: usize,
     /// A client's pause between two calls, on average.
-    pub think: Time,
+    pub think_time: Time,
     /// Commands are padded with up to this many bytes.
     pub padding: usize,
     /// The size of the batches in which the application gets entries, in bytes.
@@ -238,23 +238,23 @@ pub struct Plan {
     /// How long an fsync takes, at least and at most.
     pub fsync: (Time, Time),
     /// Whether the simulated disks keep their logs in real files (`storage::disk`).
-    pub files: bool,
+    pub uses_files: bool,
     /// Whether applications take snapshots, and logs are compacted.
     pub takes_snapshots: bool,
-    /// Whether state machines are durable by themselves.
-    pub keeps_state: bool,
+    /// Whether state machines are durable: they save their own state (rule D2).
+    pub has_durable_state: bool,
     /// Whether processes crash and disks are slow when a snapshot is installed.
-    pub troubled_installs: bool,
+    pub has_install_faults: bool,
     /// Whether processes crash when a membership change is appended or takes effect.
-    pub troubled_changes: bool,
+    pub has_change_faults: bool,
     /// Whether the founders have names, and other nodes join by name ([`PlannedChange::JoinByName`]).
-    pub names: bool,
+    pub has_names: bool,
     /// Whether many reads have deadlines that are too short for an answer.
-    pub hasty_reads: bool,
+    pub has_short_read_deadlines: bool,
     /// The time to live of a lock that is not renewed. `None` if applications use no locks.
     pub lock_ttl: Option<Time>,
     /// Periods in which the cluster is idle.
-    pub gaps: Vec<Gap>,
+    pub idle_periods: Vec<IdlePeriod>,
     /// How many clients without a replica there are.
     pub remotes: usize,
     /// The session of such a client ends after this time without a renewal.
@@ -262,12 +262,12 @@ pub struct Plan {
     /// Whether answers about locks are often lost. Clients often reconnect to other nodes, nodes learn the results of
     /// their calls from snapshots, and half of the requests are for a new lock, which must be granted at once.
     pub loses_answers: bool,
-    /// Of 100 commands this many have an idempotency key, and are proposed through another machine as well.
-    pub keyed: u32,
+    /// The percentage of commands that have an idempotency key, and are proposed through another machine as well.
+    pub keyed_percent: u32,
     /// A lower `max_entry_bytes` for some machines: as leaders, they refuse commands that the other nodes accept.
     pub entry_limits: BTreeMap<MachineId, u64>,
     /// Whether nodes detect that a peer's process has ended, and not only its connections.
-    pub notices_ends: bool,
+    pub detects_process_ends: bool,
     /// Whether nodes learn for certain that a peer's process has exited, as if all ran on one machine.
     pub sees_exits: bool,
     /// Whether all faults that hit the leader end long before an election timeout: it must continue to lead.
@@ -282,7 +282,7 @@ pub struct Plan {
     /// How many members have a replica of each of these groups; 0 for all.
     pub replicas: u64,
     /// The faults, sorted by time.
-    pub faults: Vec<Scheduled>,
+    pub faults: Vec<ScheduledFault>,
 }
 
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
@@ -307,8 +307,8 @@ impl Plan {
     /// they test the engine.
     pub fn for_guest(seed: u64, nodes: usize) -> Self {
         let mut plan = Self::of(seed, EDITION, Some(nodes));
-        (plan.files, plan.padding, plan.takes_snapshots, plan.keeps_state) = (false, 0, false, false);
-        plan.tuning.max_entry_bytes = (GUEST_BYTES_MAX + objects::LEN) as u64;
+        (plan.uses_files, plan.padding, plan.takes_snapshots, plan.has_durable_state) = (false, 0, false, false);
+        plan.tuning.max_entry_bytes = (GUEST_BYTES_MAX + objects::UNPADDED_BYTES) as u64;
         let is_for_the_engine = |fault| {
             matches!(fault, Fault::Wipe { .. } | Fault::RollBack { .. } | Fault::Clone { .. })
                 || matches!(fault, Fault::Forge { .. } | Fault::WrongMembers { .. })
@@ -324,10 +324,11 @@ impl Plan {
     fn of(seed: u64, edition: u32, nodes: Option<usize>) -> Self {
         let has_guest = nodes.is_some();
         let stream = |number: u64| Rng::with_seed(seed ^ 0x5eed_0000_0000_0000 ^ number);
-        // Returns generator `number` for one in `many` plans without a guest, from edition `since` on.
-        let rare = |since: u32, number: u64, many: u32| {
+        // Returns the random generator `number` with a probability of `1 / one_in`. Returns `None` for plans with a
+        // guest, and for editions before `since`.
+        let rare = |since: u32, number: u64, one_in: u32| {
             let mut rng = stream(number);
-            (edition >= since && !has_guest && rng.u32(0..many) == 0).then_some(rng)
+            (edition >= since && !has_guest && rng.u32(0..one_in) == 0).then_some(rng)
         };
         let mut plan = Self { edition, ..Self::first_edition(seed, nodes) };
         plan.sort_faults();
@@ -337,16 +338,16 @@ impl Plan {
         if let Some(mut rng) = rare(2, 0x02, 8) {
             plan.nodes = *pick(&mut rng, &[3, 3, 5]);
             plan.faults = if rng.u32(0..3) == 0 {
-                torn_formation(&mut rng, plan.nodes)
+                draw_faults_between_stages(&mut rng, plan.nodes)
             } else {
-                split_formation(&mut rng, plan.nodes)
+                draw_split_formation(&mut rng, plan.nodes)
             };
         }
         if edition >= 3 {
             plan.draw_snapshots(&mut stream(0x03));
         }
         if let Some(mut rng) = rare(5, 0x05, 4) {
-            plan.draw_troubled_installs(&mut rng);
+            plan.draw_install_faults(&mut rng);
         }
         if edition >= 4 {
             add_transfers(&mut stream(0x04), plan.nodes, &mut plan.faults);
@@ -359,11 +360,11 @@ impl Plan {
                 plan.draw_names(&mut rng);
             }
             if edition >= 8 && rng.u32(0..4) == 0 {
-                let (at, survivor) = (rng.u64(12 * SECOND..HEALED - 12 * SECOND), rng.usize(0..plan.machines()));
+                let (at, survivor) = (rng.u64(12 * SECOND..HEALED_AT - 12 * SECOND), rng.usize(0..plan.machines()));
                 plan.faults.push(scheduled(at, Fault::LoseQuorum { survivor }));
             }
         }
-        if edition >= 7 && plan.troubled_installs {
+        if edition >= 7 && plan.has_install_faults {
             plan.draw_bursts(&mut stream(0x07));
         }
         if edition >= 7 && plan.spares > 0 {
@@ -374,14 +375,14 @@ impl Plan {
         if let Some(mut rng) = rare(9, 0x09, 3) {
             match plan.spares {
                 0 => plan.draw_old_disk(&mut rng),
-                _ => plan.draw_fatal_removals(&mut rng),
+                _ => plan.draw_crashes_during_removals(&mut rng),
             }
         }
         let mut rng = stream(0x0a);
         if edition >= 10 && !has_guest {
             match rng.u32(0..12) {
                 0 => plan.draw_late_answers(&mut rng),
-                1 => plan.draw_slow_heirs(&mut rng),
+                1 => plan.draw_slow_transfer_targets(&mut rng),
                 _ => {}
             }
         }
@@ -395,48 +396,48 @@ impl Plan {
         let mut rng = stream(0x0e);
         // Plans with gaps get no clients without a replica: nodes renew the sessions of such clients, so the cluster
         // would never be idle.
-        if edition >= 13 && !has_guest && plan.gaps.is_empty() && rng.bool() {
+        if edition >= 13 && !has_guest && plan.idle_periods.is_empty() && rng.bool() {
             plan.draw_remotes(&mut rng);
         }
         let mut rng = stream(0x0f);
-        if edition >= 13 && plan.spares > 0 && plan.gaps.is_empty() && rng.u32(0..8) == 0 {
-            plan.draw_lonely_leaders(&mut rng);
+        if edition >= 13 && plan.spares > 0 && plan.idle_periods.is_empty() && rng.u32(0..8) == 0 {
+            plan.draw_sole_voter_crashes(&mut rng);
         } else if edition >= 13 && !has_guest && rng.u32(0..12) == 0 {
             plan.draw_empty_messages(&mut rng);
         }
         let is_small = (plan.spares, plan.remotes) == (0, 0);
         if let Some(mut rng) = rare(14, 0x10, if edition >= 16 { 12 } else { 3 }).filter(|_| is_small) {
-            plan.draw_forgotten_leader(&mut rng);
+            plan.draw_long_isolated_leader(&mut rng);
         }
         if let Some(mut rng) = rare(15, 0x11, 5) {
-            plan.keyed = *pick(&mut rng, &[10, 50]);
+            plan.keyed_percent = *pick(&mut rng, &[10, 50]);
         }
         if edition >= 17 && stream(0x13).u32(0..8) > 0 {
             let callers = (plan.machines() * plan.clients) as Time;
-            plan.think = plan.think.max((callers * SECOND / CALLS_PER_SECOND).min(THINK_MAX));
+            plan.think_time = plan.think_time.max((callers * SECOND / CALLS_PER_SECOND).min(THINK_MAX));
         }
         let mut rng = stream(0x14);
         if edition >= 18 && rng.u32(0..4) == 0 {
             plan.draw_dead_connections(&mut rng);
         }
         if let Some(mut rng) = rare(18, 0x15, 5) {
-            let at = rng.u64(SECOND..HEALED - 2 * SECOND);
+            let at = rng.u64(SECOND..HEALED_AT - 2 * SECOND);
             plan.faults.push(scheduled(at, Fault::MoveAll { down: rng.u64(1..2000) * MS }));
         }
         if let Some(mut rng) = rare(18, 0x17, 6) {
             plan.draw_entry_limits(&mut rng);
         }
-        if let Some(mut rng) = rare(18, 0x18, 4).filter(|_| plan.spares == 0 && plan.gaps.is_empty()) {
+        if let Some(mut rng) = rare(18, 0x18, 4).filter(|_| plan.spares == 0 && plan.idle_periods.is_empty()) {
             plan.draw_lost_answers(&mut rng);
         }
         if let Some(mut rng) = rare(19, 0x19, 6).filter(|_| plan.spares == 0) {
             plan.draw_one_way_dialling(&mut rng);
         }
-        plan.notices_ends = edition >= 20;
+        plan.detects_process_ends = edition >= 20;
         plan.sees_exits = rare(27, 0x27, 2).is_some();
-        let is_simple = plan.gaps.is_empty() && plan.cannot_dial.is_empty();
+        let is_simple = plan.idle_periods.is_empty() && plan.cannot_dial.is_empty();
         if let Some(mut rng) = rare(20, 0x20, 6).filter(|_| is_simple && plan.spares == 0) {
-            plan.draw_hiccups(&mut rng);
+            plan.draw_brief_leader_faults(&mut rng);
         }
         if let Some(mut rng) = rare(22, 0x21, 3).filter(|_| is_simple) {
             plan.draw_groups(&mut rng);
@@ -453,7 +454,7 @@ impl Plan {
                 plan.faults.clear();
                 plan.draw_late_answers(&mut rng);
             } else if let Some(mut rng) = rare(25, 0x26, 6) {
-                plan.draw_overtaken_calls(&mut rng);
+                plan.draw_compacted_calls(&mut rng);
             }
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
@@ -468,34 +469,34 @@ impl Plan {
         self.faults.sort_by_key(|scheduled| scheduled.at);
     }
 
-    /// The gap at this time.
-    pub fn gap(&self, now: Time) -> Option<Gap> {
-        self.gaps.iter().find(|gap| (gap.from..gap.until).contains(&now)).copied()
+    /// The idle period that contains `now`, if there is one.
+    pub fn idle_period(&self, now: Time) -> Option<IdlePeriod> {
+        self.idle_periods.iter().find(|gap| (gap.from..gap.until).contains(&now)).copied()
     }
 
-    /// All machines, except those that run clones.
+    /// The number of machines, without those that run clones.
     pub fn machines(&self) -> usize {
         self.nodes + self.spares
     }
 
     /// Makes runs with constant load or real files rare: each takes as long as several others, and finds no more bugs.
     fn limit_slow_runs(&mut self, rng: &mut Rng) {
-        self.files &= rng.bool();
+        self.uses_files &= rng.bool();
         if rng.u32(0..8) > 0 {
-            self.think = self.think.max(150 * MS);
+            self.think_time = self.think_time.max(150 * MS);
         }
     }
 
     /// Draws membership changes.
     fn draw_changes(&mut self, rng: &mut Rng) {
         self.spares = rng.usize(1..=3);
-        self.troubled_changes = rng.bool();
+        self.has_change_faults = rng.bool();
         // A new node remembers no earlier starts of its peers, so it could accept a node that runs from an old copy of
         // a disk. That would go beyond the limits that docs/reliability.md states for copies.
         self.faults.retain(|it| !matches!(it.fault, Fault::RollBack { .. } | Fault::Clone { .. }));
         let machines = self.machines();
         for _ in 0..*pick(rng, &[5, 12, 30]) {
-            let at = rng.u64(3 * SECOND..HEALED - 2 * SECOND);
+            let at = rng.u64(3 * SECOND..HEALED_AT - 2 * SECOND);
             let machine = rng.usize(0..machines);
             let target = if rng.u32(0..3) == 0 { Target::LeaderOr(machine) } else { Target::Machine(machine) };
             let ask = match rng.u32(0..20) {
@@ -516,11 +517,11 @@ impl Plan {
         }
         // These faults hit the new members, too.
         for _ in 0..*pick(rng, &[0, 5, 15]) {
-            let at = rng.u64(5 * SECOND..HEALED - 2 * SECOND);
+            let at = rng.u64(5 * SECOND..HEALED_AT - 2 * SECOND);
             let kind = *pick(rng, &[0, 2, 3, 4, 6, 8, 9, 11, 12, 13, 15]);
             let fault = match rng.u32(0..8) {
                 0 => Fault::Move { machine: rng.usize(0..machines), down: rng.u64(1..2000) * MS },
-                _ => fault(rng, kind, machines, at),
+                _ => draw_fault(rng, kind, machines, at),
             };
             self.faults.push(scheduled(at, fault));
         }
@@ -528,17 +529,17 @@ impl Plan {
 
     /// Gives the nodes names. Disks are lost, and their machines join again by name.
     fn draw_names(&mut self, rng: &mut Rng) {
-        self.names = true;
+        self.has_names = true;
         let machines = self.machines();
         for _ in 0..*pick(rng, &[1, 3, 6]) {
-            let at = rng.u64(4 * SECOND..HEALED - 8 * SECOND);
+            let at = rng.u64(4 * SECOND..HEALED_AT - 8 * SECOND);
             let machine = rng.usize(0..machines);
             let target = if rng.u32(0..3) == 0 { Target::LeaderOr(machine) } else { Target::Machine(machine) };
             let down = rng.u64(1..70).pow(2) * MS;
             self.faults.push(scheduled(at, Fault::Wipe { target, down }));
         }
         for _ in 0..*pick(rng, &[4, 10, 20]) {
-            let at = rng.u64(3 * SECOND..HEALED - 3 * SECOND);
+            let at = rng.u64(3 * SECOND..HEALED_AT - 3 * SECOND);
             let target = Target::Machine(rng.usize(0..machines));
             let ask = PlannedChange::JoinByName { machine: rng.usize(0..machines) };
             let timeout = Some(rng.u64(200..5000) * MS);
@@ -546,8 +547,8 @@ impl Plan {
         }
     }
 
-    /// Lets applications use locks. Instead of machines that sleep, there are suspended processes: a clock that jumps
-    /// while its process runs would drift by more than locks allow (rule L1).
+    /// Lets applications use locks. Each `Fault::Sleep` is replaced by a `Fault::Pause`: a clock that jumps while its
+    /// process runs would drift by more than locks allow (rule L1).
     fn draw_locks(&mut self, rng: &mut Rng) {
         self.lock_ttl = Some(*pick(rng, &[1500, 3000]) * MS);
         for scheduled in &mut self.faults {
@@ -575,7 +576,7 @@ impl Plan {
             self.draw_locks(rng);
         }
         self.take_snapshots_every(*pick(rng, &[5, 20]));
-        for at in (5 * SECOND..HEALED - 4 * SECOND).step_by(4 * SECOND as usize) {
+        for at in (5 * SECOND..HEALED_AT - 4 * SECOND).step_by(4 * SECOND as usize) {
             let (target, lasts) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(100..1000) * MS);
             self.faults.push(scheduled(at, Fault::Isolate { target, lasts }));
         }
@@ -583,7 +584,7 @@ impl Plan {
 
     /// Whether clients without a replica use locks. They do not if the plan has a recovery: a recovery may lose their
     /// locks, and it stops only nodes (rule M3), not clients.
-    pub fn remotes_lock(&self) -> bool {
+    pub fn remotes_use_locks(&self) -> bool {
         let is_recovered = self.faults.iter().any(|it| matches!(it.fault, Fault::LoseQuorum { .. }));
         self.lock_ttl.is_some() && !is_recovered
     }
@@ -593,9 +594,9 @@ impl Plan {
     /// Soon that node leads again.
     fn draw_gaps(&mut self, rng: &mut Rng, ttl: Time) {
         let mut from = rng.u64(5..10) * SECOND;
-        while from < HEALED - 16 * SECOND {
+        while from < HEALED_AT - 16 * SECOND {
             let until = from + ttl + rng.u64(1500..5000) * MS;
-            self.gaps.push(Gap { from, until, holds: rng.u32(0..3) == 0 });
+            self.idle_periods.push(IdlePeriod { from, until, keeps_locks: rng.u32(0..3) == 0 });
             self.faults.retain(|it| it.since != Since::Beginning || !(from..until).contains(&it.at));
             let machine = rng.usize(0..self.nodes);
             let (target, lasts) = (Target::LeaderOr(machine), rng.u64(500..3000) * MS);
@@ -620,10 +621,10 @@ impl Plan {
         }
     }
 
-    /// Draws how snapshots are taken, and whether state machines are durable by themselves.
+    /// Draws how snapshots are taken, and whether state machines are durable.
     fn draw_snapshots(&mut self, rng: &mut Rng) {
         self.takes_snapshots = rng.u32(0..8) > 0;
-        self.keeps_state = rng.u32(0..4) == 0;
+        self.has_durable_state = rng.u32(0..4) == 0;
         let tuning = &mut self.tuning;
         tuning.snapshot_entries = *pick(rng, &[5, 30, 200, 1000, u64::MAX]);
         tuning.snapshot_bytes = *pick(rng, &[2000, 30_000, u64::MAX]);
@@ -640,8 +641,8 @@ impl Plan {
         self.take_snapshots_early();
     }
 
-    /// Lets a snapshot be taken after `snapshot_entries` entries, even if the snapshot is larger than these entries.
-    /// That is usual here: states are small, but commands are even smaller.
+    /// Lets nodes take a snapshot after `snapshot_entries` entries, even if the snapshot is larger than these entries.
+    /// In the simulator it usually is: states are small, but commands are even smaller.
     fn take_snapshots_early(&mut self) {
         let tuning = &mut self.tuning;
         tuning.snapshot_bytes = tuning.snapshot_bytes.min(tuning.snapshot_entries.saturating_mul(COMMAND_BYTES));
@@ -649,13 +650,13 @@ impl Plan {
 
     /// Isolates nodes while the others compact their logs at once. Some of these nodes lead, and have entries that they
     /// cannot commit. When they install a snapshot later, processes crash and disks are slow.
-    fn draw_troubled_installs(&mut self, rng: &mut Rng) {
-        self.troubled_installs = true;
-        self.think = 50 * MS;
+    fn draw_install_faults(&mut self, rng: &mut Rng) {
+        self.has_install_faults = true;
+        self.think_time = 50 * MS;
         self.take_snapshots_every(*pick(rng, &[5, 20]));
         self.faults.clear();
         let mut at = 3 * SECOND;
-        while at < HEALED - 8 * SECOND {
+        while at < HEALED_AT - 8 * SECOND {
             let lasts = rng.u64(500..4000) * MS;
             let one = rng.usize(0..self.nodes);
             let target = if rng.bool() { Target::LeaderOr(one) } else { Target::Machine(one) };
@@ -678,8 +679,8 @@ impl Plan {
 
     /// Removes or demotes one voter after the other, and lets the leader lose power at that moment. In half of the
     /// cases, a slow disk and two more power losses follow, while the next leader is elected.
-    fn draw_fatal_removals(&mut self, rng: &mut Rng) {
-        self.troubled_changes = true;
+    fn draw_crashes_during_removals(&mut self, rng: &mut Rng) {
+        self.has_change_faults = true;
         for step in 1..self.nodes as u64 {
             let (at, down) = (5 * SECOND * step + rng.u64(0..SECOND), rng.u64(100..1000) * MS);
             let target = Target::LeaderOr(rng.usize(0..self.nodes));
@@ -699,7 +700,7 @@ impl Plan {
 
     /// Lets members send empty messages to each other again and again, so that leaders receive some, too.
     fn draw_empty_messages(&mut self, rng: &mut Rng) {
-        for at in (6 * SECOND..HEALED - 2 * SECOND).step_by(SECOND as usize) {
+        for at in (6 * SECOND..HEALED_AT - 2 * SECOND).step_by(SECOND as usize) {
             let from = rng.usize(0..self.nodes);
             let to = (from + rng.usize(1..self.nodes)) % self.nodes;
             self.faults.push(scheduled(at, Fault::Forge { from, to, forgery: Forgery::Empty }));
@@ -708,8 +709,8 @@ impl Plan {
 
     /// Demotes all voters but one. That voter loses power again and again while its disk is slow: usually before its
     /// new term is durable, though its learners may know that term already.
-    fn draw_lonely_leaders(&mut self, rng: &mut Rng) {
-        (self.think, self.troubled_changes) = (50 * MS, false);
+    fn draw_sole_voter_crashes(&mut self, rng: &mut Rng) {
+        (self.think_time, self.has_change_faults) = (50 * MS, false);
         self.faults.clear();
         for step in 1..self.nodes as u64 {
             let target = Target::LeaderOr(rng.usize(0..self.nodes));
@@ -718,7 +719,7 @@ impl Plan {
             self.faults.push(scheduled(3 * SECOND + 1500 * MS * step, demotion));
         }
         let mut at = 14 * SECOND;
-        while at < HEALED - 4 * SECOND {
+        while at < HEALED_AT - 4 * SECOND {
             let target = Target::LeaderOr(rng.usize(0..self.nodes));
             let (after, down) = (rng.u32(0..30), rng.u64(20..200) * MS);
             self.faults
@@ -746,32 +747,32 @@ impl Plan {
     /// Lets reads be answered after their callers have given up and read again. Packets to and from one node are
     /// delayed by up to two election timeouts, and other clients write to the same objects meanwhile.
     fn draw_late_answers(&mut self, rng: &mut Rng) {
-        (self.hasty_reads, self.think, self.clients) = (true, 50 * MS, 3);
+        (self.has_short_read_deadlines, self.think_time, self.clients) = (true, 50 * MS, 3);
         if self.edition >= 26 {
             // With the smallest messages, a follower would never catch up: it would receive entries no faster than
             // these clients propose them.
             self.tuning.max_message_bytes = self.tuning.max_message_bytes.max(16 << 10);
         }
         let timeout = self.tuning.election_timeout.as_nanos() as Time;
-        for at in (5 * SECOND..HEALED - 9 * SECOND).step_by(8 * SECOND as usize) {
-            let far = rng.usize(0..self.nodes);
+        for at in (5 * SECOND..HEALED_AT - 9 * SECOND).step_by(8 * SECOND as usize) {
+            let slow_machine = rng.usize(0..self.nodes);
             let delay = rng.u64(timeout / 2..2 * timeout);
-            for other in (0..self.nodes).filter(|other| *other != far) {
-                self.faults.push(scheduled(at, Fault::SlowLink { one: far, other, delay, lasts: 7 * SECOND }));
+            for other in (0..self.nodes).filter(|other| *other != slow_machine) {
+                self.faults.push(scheduled(at, Fault::SlowLink { one: slow_machine, other, delay, lasts: 7 * SECOND }));
             }
         }
     }
 
     /// Lets the leader commit calls of a node that it cannot reach, and compact them. When the node gets the snapshot
     /// that contains them, its disk is slow: many calls must end before the application has the new state.
-    fn draw_overtaken_calls(&mut self, rng: &mut Rng) {
-        (self.takes_snapshots, self.troubled_installs) = (true, false);
-        self.think = 50 * MS;
+    fn draw_compacted_calls(&mut self, rng: &mut Rng) {
+        (self.takes_snapshots, self.has_install_faults) = (true, false);
+        self.think_time = 50 * MS;
         self.tuning.snapshot_entries = 5;
         self.tuning.snapshot_trail = 0;
         self.take_snapshots_early();
         self.faults.clear();
-        for at in (6 * SECOND..HEALED - 6 * SECOND).step_by(6 * SECOND as usize) {
+        for at in (6 * SECOND..HEALED_AT - 6 * SECOND).step_by(6 * SECOND as usize) {
             let machine = rng.usize(0..self.nodes);
             let (target, lasts) = (Target::Machine(machine), rng.u64(300..1500) * MS);
             let others = ((1 << self.nodes) - 1) & !(1 << machine);
@@ -785,10 +786,10 @@ impl Plan {
 
     /// Asks for transfers of leadership to a node whose disk is slow, so that this node lacks the leader's last
     /// entries, and the transfer fails. The calls have no deadline, and no other fault would end them.
-    fn draw_slow_heirs(&mut self, rng: &mut Rng) {
-        self.think = 50 * MS;
+    fn draw_slow_transfer_targets(&mut self, rng: &mut Rng) {
+        self.think_time = 50 * MS;
         self.faults.retain(|scheduled| scheduled.at < 25 * SECOND);
-        for at in (30 * SECOND..HEALED - 4 * SECOND).step_by(4 * SECOND as usize) {
+        for at in (30 * SECOND..HEALED_AT - 4 * SECOND).step_by(4 * SECOND as usize) {
             let to = rng.usize(0..self.nodes);
             let leader = Target::LeaderOr((to + 1) % self.nodes);
             let slow = Fault::SlowDisk { target: Target::Machine(to), fsync: 3 * SECOND, lasts: 2 * SECOND };
@@ -803,7 +804,7 @@ impl Plan {
     /// others.
     fn draw_dead_connections(&mut self, rng: &mut Rng) {
         for _ in 0..*pick(rng, &[1, 3, 10]) {
-            let (at, one) = (rng.u64(SECOND..HEALED - SECOND), rng.usize(0..self.nodes));
+            let (at, one) = (rng.u64(SECOND..HEALED_AT - SECOND), rng.usize(0..self.nodes));
             let all = rng.bool();
             let others = (0..self.nodes).filter(|other| *other != one && (all || *other == (one + 1) % self.nodes));
             self.faults.extend(others.map(|other| scheduled(at, Fault::Deaden { one, other })));
@@ -812,13 +813,13 @@ impl Plan {
 
     /// Breaks the leader's connections, closes new ones in a proxy, slows its disk, or suspends it: each for a part of
     /// an election timeout, and without any other fault.
-    fn draw_hiccups(&mut self, rng: &mut Rng) {
-        (self.keeps_leader, self.troubled_installs, self.troubled_changes) = (true, false, false);
+    fn draw_brief_leader_faults(&mut self, rng: &mut Rng) {
+        (self.keeps_leader, self.has_install_faults, self.has_change_faults) = (true, false, false);
         (self.tuning.election_timeout, self.tuning.heartbeat_interval) =
             (Duration::from_secs(1), Duration::from_millis(100));
         self.faults.clear();
-        let mut at = LED_FROM;
-        while at < HEALED - 2 * SECOND {
+        let mut at = LEADER_ELECTED_BY;
+        while at < HEALED_AT - 2 * SECOND {
             let (target, lasts) = (Target::LeaderOr(rng.usize(0..self.nodes)), rng.u64(1..300) * MS);
             let fault = match rng.u32(0..6) {
                 0 => Fault::Pause { target, lasts },
@@ -836,12 +837,12 @@ impl Plan {
     fn draw_one_way_dialling(&mut self, rng: &mut Rng) {
         let mut order = (0..self.nodes).collect::<Vec<_>>();
         rng.shuffle(&mut order);
-        let hidden = if rng.bool() { 1 } else { self.nodes };
-        for (at, to) in order.iter().enumerate().take(hidden) {
+        let unreachable_count = if rng.bool() { 1 } else { self.nodes };
+        for (at, to) in order.iter().enumerate().take(unreachable_count) {
             self.cannot_dial.extend(order[at + 1..].iter().map(|from| (*from, *to)));
         }
         self.take_snapshots_every(*pick(rng, &[5, 20]));
-        for at in (5 * SECOND..HEALED - 5 * SECOND).step_by(5 * SECOND as usize) {
+        for at in (5 * SECOND..HEALED_AT - 5 * SECOND).step_by(5 * SECOND as usize) {
             let (target, lasts) = (Target::Machine(order[0]), rng.u64(500..4000) * MS);
             self.faults.push(scheduled(at, Fault::Isolate { target, lasts }));
         }
@@ -860,24 +861,24 @@ impl Plan {
         self.faults.extend(bursts);
     }
 
-    /// Isolates the leader until the last fault ends, with pending calls that have no deadline. When it is back, the
-    /// other nodes have compacted the entry from which it would learn that its own entries are lost. It does not learn
-    /// that from a later leader either.
-    fn draw_forgotten_leader(&mut self, rng: &mut Rng) {
-        self.troubled_installs = true;
-        (self.clients, self.think) = (3, 50 * MS);
+    /// Isolates the leader until the last fault ends, with pending calls that have no deadline. When its links work
+    /// again, the other nodes have compacted their logs. So the former leader receives no entry that shows that its own
+    /// entries are lost, not even from a later leader.
+    fn draw_long_isolated_leader(&mut self, rng: &mut Rng) {
+        self.has_install_faults = true;
+        (self.clients, self.think_time) = (3, 50 * MS);
         self.take_snapshots_every(5);
         self.faults.retain(|scheduled| scheduled.at < 30 * SECOND);
         let target = Target::LeaderOr(rng.usize(0..self.nodes));
-        let at = HEALED - rng.u64(4000..7000) * MS;
-        self.faults.push(scheduled(at, Fault::Isolate { target, lasts: HEALED - at }));
+        let at = HEALED_AT - rng.u64(4000..7000) * MS;
+        self.faults.push(scheduled(at, Fault::Isolate { target, lasts: HEALED_AT - at }));
     }
 
     fn first_edition(seed: u64, nodes: Option<usize>) -> Self {
         let mut rng = Rng::with_seed(seed);
         let drawn = *pick(&mut rng, &[3, 3, 5, 5, 5, 4, 7]);
         let nodes = nodes.unwrap_or(drawn);
-        let tuning = tuning(&mut rng);
+        let tuning = draw_tuning(&mut rng);
         let latency_max = *pick(&mut rng, &[MS, 5 * MS, 20 * MS]);
         let fsync_max = *pick(&mut rng, &[MS, 5 * MS, 30 * MS]);
         Self {
@@ -887,17 +888,17 @@ impl Plan {
             spares: 0,
             tuning,
             clients: rng.usize(1..=3),
-            think: *pick(&mut rng, &[50 * MS, 150 * MS, THINK_MAX]),
+            think_time: *pick(&mut rng, &[50 * MS, 150 * MS, THINK_MAX]),
             padding: *pick(&mut rng, &[0, 0, 100, 2000]),
             batch_bytes: *pick(&mut rng, &[1, 500, 1 << 18]),
             latency: (MS / 10, latency_max),
             fsync: (MS / 10, fsync_max),
-            files: rng.u32(0..3) == 0,
+            uses_files: rng.u32(0..3) == 0,
             lock_ttl: None,
-            gaps: Vec::new(),
+            idle_periods: Vec::new(),
             remotes: 0,
             loses_answers: false,
-            keyed: 0,
+            keyed_percent: 0,
             entry_limits: BTreeMap::new(),
             cannot_dial: BTreeSet::new(),
             groups: 0,
@@ -905,15 +906,15 @@ impl Plan {
             replicas: 0,
             session_ttl: 0,
             takes_snapshots: false,
-            keeps_state: false,
-            troubled_installs: false,
-            troubled_changes: false,
-            names: false,
-            hasty_reads: false,
-            notices_ends: false,
+            has_durable_state: false,
+            has_install_faults: false,
+            has_change_faults: false,
+            has_names: false,
+            has_short_read_deadlines: false,
+            detects_process_ends: false,
             sees_exits: false,
             keeps_leader: false,
-            faults: faults(&mut rng, nodes),
+            faults: draw_faults(&mut rng, nodes),
         }
     }
 }
@@ -931,7 +932,7 @@ fn pick<'a, T>(rng: &mut Rng, from: &'a [T]) -> &'a T {
     &from[rng.usize(0..from.len())]
 }
 
-fn tuning(rng: &mut Rng) -> Tuning {
+fn draw_tuning(rng: &mut Rng) -> Tuning {
     let heartbeat = rng.u64(40..120);
     let max_message_bytes = *pick(rng, &[500, 4000, 1 << 20]);
     Tuning {
@@ -959,44 +960,44 @@ fn tuning(rng: &mut Rng) -> Tuning {
     }
 }
 
-fn faults(rng: &mut Rng, nodes: usize) -> Vec<Scheduled> {
-    let kinds = (0..KINDS).filter(|_| rng.u32(0..3) == 0).collect::<Vec<_>>();
+fn draw_faults(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
+    let kinds = (0..FAULT_KINDS).filter(|_| rng.u32(0..3) == 0).collect::<Vec<_>>();
     let mut faults = Vec::new();
     if kinds.is_empty() {
         return faults;
     }
     if rng.u32(0..8) == 0 {
-        return troubled_formation(rng, nodes);
+        return draw_formation_faults(rng, nodes);
     }
     let count = *pick(rng, &[3, 8, 15, 30, 60]);
     // Some runs have faults from the beginning. In most, the cluster can form first.
     let begin = *pick(rng, &[0, SECOND, 3 * SECOND]);
     for _ in 0..count {
-        let at = rng.u64(begin..HEALED - SECOND);
+        let at = rng.u64(begin..HEALED_AT - SECOND);
         let kind = kinds[rng.usize(0..kinds.len())];
-        faults.push(scheduled(at, fault(rng, kind, nodes, at)));
+        faults.push(scheduled(at, draw_fault(rng, kind, nodes, at)));
     }
     faults
 }
 
-fn scheduled(at: Time, fault: Fault) -> Scheduled {
-    Scheduled { since: Since::Beginning, at, fault }
+fn scheduled(at: Time, fault: Fault) -> ScheduledFault {
+    ScheduledFault { since: Since::Beginning, at, fault }
 }
 
 /// Draws leadership transfers: none, few or many.
-fn add_transfers(rng: &mut Rng, nodes: usize, faults: &mut Vec<Scheduled>) {
+fn add_transfers(rng: &mut Rng, nodes: usize, faults: &mut Vec<ScheduledFault>) {
     let count = *pick(rng, &[0, 0, 2, 10, 40]);
     for _ in 0..count {
-        let at = rng.u64(SECOND..HEALED - SECOND);
+        let at = rng.u64(SECOND..HEALED_AT - SECOND);
         let machine = rng.usize(0..nodes);
         let target = if rng.u32(0..8) > 0 { Target::LeaderOr(machine) } else { Target::Machine(machine) };
         let to = rng.bool().then(|| rng.usize(0..nodes));
         let timeout = (rng.u32(0..4) > 0).then(|| rng.u64(1..60).pow(2) * MS);
         faults.push(scheduled(at, Fault::Transfer { target, to, timeout }));
     }
-    // Some of them are to a node that is suspended at that moment, and the call has no deadline.
+    // Some transfers go to a node that is suspended at that moment, and the call has no deadline.
     for _ in 0..*pick(rng, &[0, 0, 0, 2]) {
-        let (at, to) = (rng.u64(5 * SECOND..HEALED - 5 * SECOND), rng.usize(0..nodes));
+        let (at, to) = (rng.u64(5 * SECOND..HEALED_AT - 5 * SECOND), rng.usize(0..nodes));
         let target = Target::LeaderOr((to + 1) % nodes);
         faults.push(scheduled(at, Fault::Pause { target: Target::Machine(to), lasts: 4 * SECOND }));
         faults.push(scheduled(at + MS, Fault::Transfer { target, to: Some(to), timeout: None }));
@@ -1004,7 +1005,7 @@ fn add_transfers(rng: &mut Rng, nodes: usize, faults: &mut Vec<Scheduled>) {
 }
 
 /// Disks are lost and links blocked while the cluster forms (rule M1).
-fn troubled_formation(rng: &mut Rng, nodes: usize) -> Vec<Scheduled> {
+fn draw_formation_faults(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
     let mut faults = Vec::new();
     for _ in 0..rng.usize(1..2 * nodes) {
         let (from, lasts) = (rng.usize(0..nodes), rng.u64(0..8 * SECOND));
@@ -1014,46 +1015,46 @@ fn troubled_formation(rng: &mut Rng, nodes: usize) -> Vec<Scheduled> {
     }
     for _ in 0..rng.usize(1..4) {
         let (at, kind) = (rng.u64(0..6 * SECOND), *pick(rng, &[0, 2, 11, 15, 15, 15]));
-        faults.push(scheduled(at, fault(rng, kind, nodes, at)));
+        faults.push(scheduled(at, draw_fault(rng, kind, nodes, at)));
     }
     faults
 }
 
 /// Nodes crash, and lose their disks or their links, between two steps of the cluster's formation (rule M1).
-fn torn_formation(rng: &mut Rng, nodes: usize) -> Vec<Scheduled> {
-    let upset = |rng: &mut Rng| {
+fn draw_faults_between_stages(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
+    let draw_one = |rng: &mut Rng| {
         let (since, kind) = (Since::Stage(rng.u32(1..=2 * nodes as u32)), *pick(rng, &[0, 2, 6, 8, 11, 15]));
-        Scheduled { since, at: rng.u64(0..50) * MS, fault: fault(rng, kind, nodes, 0) }
+        ScheduledFault { since, at: rng.u64(0..50) * MS, fault: draw_fault(rng, kind, nodes, 0) }
     };
-    (0..rng.usize(1..6)).map(|_| upset(rng)).collect()
+    (0..rng.usize(1..6)).map(|_| draw_one(rng)).collect()
 }
 
-/// All founders connect, except that one founder (`lost`) and a few latecomers do not reach each other. When the first
-/// node has stored who the members are, the latecomers are cut off from the rest. Then `lost` loses its disk, and
-/// its new process connects to the latecomers. If a node took part as soon as it had connected to all founders, each
-/// side could form a cluster (`engine::formation`).
-fn split_formation(rng: &mut Rng, nodes: usize) -> Vec<Scheduled> {
+/// All founders connect, except that one founder (`lost`) and a few late founders do not reach each other. When the
+/// first node has stored who the members are, the late founders are cut off from the rest. Then `lost` loses its disk,
+/// and its new process connects to the late founders. If a node took part as soon as it had connected to all founders,
+/// each side could form a cluster (`engine::formation`).
+fn draw_split_formation(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
     let mut others = (0..nodes).collect::<Vec<_>>();
     rng.shuffle(&mut others);
     let lost = others.swap_remove(0);
-    let (latecomers, early) = others.split_at((nodes - 1) / 2);
+    let (late_founders, early) = others.split_at((nodes - 1) / 2);
     let mut faults = Vec::new();
-    let until_met = rng.u64(1000..2500) * MS;
-    for &late in latecomers {
-        faults.push(scheduled(0, Fault::Cut { from: lost, to: late, one_way: false, lasts: until_met }));
+    let apart_for = rng.u64(1000..2500) * MS;
+    for &late in late_founders {
+        faults.push(scheduled(0, Fault::Cut { from: lost, to: late, one_way: false, lasts: apart_for }));
         for &from in early {
             let fault = Fault::Cut { from, to: late, one_way: false, lasts: rng.u64(2000..8000) * MS };
-            faults.push(Scheduled { since: Since::Stage(1), at: 0, fault });
+            faults.push(ScheduledFault { since: Since::Stage(1), at: 0, fault });
         }
     }
     let fault = Fault::Wipe { target: Target::Machine(lost), down: rng.u64(1..300) * MS };
-    faults.push(Scheduled { since: Since::Stage(1), at: rng.u64(200..1500) * MS, fault });
+    faults.push(ScheduledFault { since: Since::Stage(1), at: rng.u64(200..1500) * MS, fault });
     faults
 }
 
-const KINDS: u32 = 19;
+const FAULT_KINDS: u32 = 19;
 
-fn fault(rng: &mut Rng, kind: u32, nodes: usize, at: Time) -> Fault {
+fn draw_fault(rng: &mut Rng, kind: u32, nodes: usize, at: Time) -> Fault {
     let machine = rng.usize(0..nodes);
     let other = (machine + rng.usize(1..nodes)) % nodes;
     let target = if rng.bool() { Target::LeaderOr(machine) } else { Target::Machine(machine) };
@@ -1085,7 +1086,7 @@ fn fault(rng: &mut Rng, kind: u32, nodes: usize, at: Time) -> Fault {
 
 #[cfg(all(test, feature = "mutants"))]
 mod tests {
-    use super::super::trace::mixed;
+    use super::super::trace::hash_pair;
     use super::*;
 
     /// A seed in the corpus keeps its plan, whatever later editions draw.
@@ -1094,9 +1095,9 @@ mod tests {
         let drawn = |edition| {
             let plans = (0..200).map(|seed| Plan::of_edition(seed, edition));
             plans.fold(0, |sum, plan| {
-                let sum = mixed(sum, (plan.nodes * 10 + plan.clients) as u64);
-                let sum = if edition < 17 { sum } else { mixed(sum, plan.think) };
-                plan.faults.iter().fold(sum, |sum, fault| mixed(sum, fault.at))
+                let sum = hash_pair(sum, (plan.nodes * 10 + plan.clients) as u64);
+                let sum = if edition < 17 { sum } else { hash_pair(sum, plan.think_time) };
+                plan.faults.iter().fold(sum, |sum, fault| hash_pair(sum, fault.at))
             })
         };
         assert_eq!((drawn(1), drawn(2)), (0xb459eed0f8dba80b, 0x9b62ac3fbbe5ea9b));

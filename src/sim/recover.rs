@@ -8,27 +8,27 @@ use raft::eraftpb::Entry;
 
 use super::checkers::Recovered;
 use super::clock::{Time, MS, SECOND};
-use super::machine::{Image, MachineStorage};
+use super::machine::{MachineStorage, StorageImage};
 use super::members::has_quorum;
 use super::network::MachineId;
-use super::plan::{Crash, HEALED};
-use super::workload::fresh_keys;
+use super::plan::{Crash, HEALED_AT};
+use super::workload::first_unused_key;
 use super::world::{ScheduledEvent, World};
-use crate::driver::recover::{draft, go_through, RecoverError};
+use crate::driver::recover::{plan_recovery, replay_log, RecoverError};
 use crate::engine::FIRST_GROUP;
-use crate::storage::Opened;
+use crate::storage::OpenLog;
 
 /// How long the operator waits for a leader.
 const LEADER_TIMEOUT: u64 = 3 * SECOND;
 
 /// When the operator stops trying to recover the cluster.
-const GIVEN_UP: Time = HEALED + 3 * SECOND;
+const RECOVERY_DEADLINE: Time = HEALED_AT + 3 * SECOND;
 
 /// The name of the directory, for errors.
 const DIR: &str = "simulated";
 
 impl World {
-    /// Destroys machines until no quorum is left. The first intact machine from `first` on survives.
+    /// Destroys machines until no quorum is left. One machine survives: `first`, or the next intact one after it.
     pub(super) fn lose_quorum(&mut self, first: MachineId) {
         let count = self.plan.machines();
         let mut members = (0..count).map(|step| (first + step) % count).filter(|machine| self.is_intact(*machine));
@@ -40,17 +40,18 @@ impl World {
             let Some(lost) = others.pop() else { return };
             self.trace.note(self.now, &[25, lost as u64], || format!("machine {lost} is lost for good"));
             self.kill(lost, SECOND);
-            let at = &mut self.machines[lost];
-            at.storage.put_back(Image::default());
-            (at.runs, at.is_written_off, at.starts_at) = (false, true, None);
+            let machine_state = &mut self.machines[lost];
+            machine_state.storage.restore_image(StorageImage::default());
+            (machine_state.should_run, machine_state.is_written_off, machine_state.starts_at) = (false, true, None);
         }
         self.schedule(self.now + LEADER_TIMEOUT, ScheduledEvent::Recover(survivor));
     }
 
-    /// Whether this machine runs a member that has lost nothing.
+    /// Whether this machine runs a member whose disk was not wiped, rolled back or cloned.
     fn is_intact(&self, machine: MachineId) -> bool {
-        let at = &self.machines[machine];
-        let process = at.process.as_ref().filter(|_| at.runs && !at.is_written_off);
+        let machine_state = &self.machines[machine];
+        let process =
+            machine_state.process.as_ref().filter(|_| machine_state.should_run && !machine_state.is_written_off);
         process.is_some_and(|process| {
             process.is_formed() && self.newest_members().membership.members.contains_key(&process.id)
         })
@@ -59,12 +60,12 @@ impl World {
     /// Whether the remaining machines are a quorum according to any voter among them. What a learner knows does not
     /// matter, because a learner cannot become leader.
     fn has_any_quorum(&self) -> bool {
-        let is_there = |id| self.is_healthy(id);
+        let is_available = |id| self.is_healthy(id);
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         processes.filter(|process| process.is_formed()).any(|process| {
             let conf = process.node.replica.engine.conf_state();
             let votes = conf.voters.contains(&process.id) || conf.voters_outgoing.contains(&process.id);
-            votes && has_quorum(&conf, is_there)
+            votes && has_quorum(&conf, is_available)
         })
     }
 
@@ -73,9 +74,11 @@ impl World {
         // A pending change may still alter the members, and a node that has not started yet may know other members: the
         // operator tries again later.
         let machines = self.machines[..self.plan.machines()].iter();
-        let all_run = machines.filter(|at| at.runs && !at.is_written_off).all(|at| at.process.is_some());
+        let all_run = machines
+            .filter(|machine_state| machine_state.should_run && !machine_state.is_written_off)
+            .all(|machine_state| machine_state.process.is_some());
         if !all_run || self.has_any_quorum() || !self.is_intact(machine) {
-            if self.now < GIVEN_UP {
+            if self.now < RECOVERY_DEADLINE {
                 self.schedule(self.now + SECOND, ScheduledEvent::Recover(machine));
             }
             return;
@@ -89,11 +92,11 @@ impl World {
         let Some((begin, log)) = self.write_recovery(machine) else {
             return self.start_at(machine, self.now + SECOND);
         };
-        let replicated = go_through(Path::new(DIR), &self.open_stopped(machine)).expect("it was recovered").replicated;
+        let replicated = replay_log(Path::new(DIR), &self.open_stopped(machine)).expect("it was recovered").replicated;
         let outsiders = (0..self.machines.len()).filter(|other| *other != machine).collect::<BTreeSet<_>>();
         for outsider in &outsiders {
-            let at = &mut self.machines[*outsider];
-            (at.has_old_disk, at.is_written_off) = (true, true);
+            let machine_state = &mut self.machines[*outsider];
+            (machine_state.has_old_disk, machine_state.is_written_off) = (true, true);
         }
         let recovered = Recovered {
             machine,
@@ -104,12 +107,12 @@ impl World {
             membership: &replicated.membership,
             removed,
             outsiders,
-            fresh_keys: fresh_keys(self.now),
+            first_unused_key: first_unused_key(self.now),
         };
         let (through, lost) = self.checkers.recover(self.now, &recovered);
         self.figures.recovered += 1;
-        self.part_remotes();
-        self.figures.forgotten += lost;
+        self.disconnect_remotes();
+        self.figures.lost_in_recovery += lost;
         self.trace.note(self.now, &[26, machine as u64, through, lost], || {
             let last = log.last().map_or(begin.0, |entry| entry.index);
             format!("the cluster goes on from machine {machine}: {through} of {last} entries were committed, {lost} are lost")
@@ -118,7 +121,7 @@ impl World {
         self.start_at(machine, begins);
     }
 
-    fn open_stopped(&mut self, machine: MachineId) -> Opened {
+    fn open_stopped(&mut self, machine: MachineId) -> OpenLog {
         let MachineStorage { disk, snapshots, .. } = &mut self.machines[machine].storage;
         let mut opened = disk.open().expect("no node has it open, and it was not damaged");
         opened.snapshots = snapshots.clone();
@@ -132,7 +135,7 @@ impl World {
         loop {
             let mut opened = self.open_stopped(machine);
             let wall_ns = self.machines[machine].clock.now(self.now).wall_ns;
-            let batch = match draft(Path::new(DIR), &opened, wall_ns) {
+            let batch = match plan_recovery(Path::new(DIR), &opened, wall_ns) {
                 Ok((batch, _)) => batch,
                 Err(RecoverError::Alone(_)) => return before,
                 Err(RecoverError::Removed(_)) => return None,

@@ -1,19 +1,19 @@
-//! Clients without a replica. Each is connected to one node at a time, its host. When it changes its host, it sends all
-//! commands without an outcome again, while copies of them may still be on their way from the previous host. In real
+//! Clients without a replica. Each is connected to one node at a time, its host. When a client changes its host, it
+//! resends all commands that have no outcome yet. The previous host may still propose its copies of them. In real
 //! processes, `src/client` does the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
 
-use super::application::answer_of;
+use super::application::decode_answer;
 use super::clock::{Time, MS, SECOND};
-use super::event::{Ended, MachineEvent};
-use super::lockers::{lease, NAMES, UNUSED};
+use super::event::{CallOutcome, MachineEvent};
+use super::lockers::{lease, FIRST_SINGLE_USE_LOCK, SHARED_LOCKS};
 use super::machine::Process;
-use super::network::{ConnectionId, MachineId, Place, REMOTES};
+use super::network::{ConnectionId, MachineId, ProcessId, FIRST_REMOTE};
 use super::objects::{encode, ObjectAction, Operation};
-use super::plan::{Plan, HEALED, LAST_CALLS};
+use super::plan::{Plan, HEALED_AT, LAST_CALLS};
 use super::world::{ScheduledEvent, World};
 use crate::engine::command::CommandKind;
 use crate::engine::coordination::{self, ClaimId};
@@ -21,14 +21,14 @@ use crate::engine::{GroupId, NodeId, Token};
 use crate::node::output::ToClient;
 use crate::port::results::CommandOutcome;
 use crate::transport::client::answers::decode_claims;
-use crate::transport::client::messages::{ClientAsk, ClientRequest, Problem, Requests};
+use crate::transport::client::messages::{ClientRead, ClientRequest, ReadFailure, Requests};
 use crate::transport::NetworkEvent;
 
 /// How many calls one client makes at the same time.
 const CALLS_MAX: usize = 3;
 
 /// How long after the last fault clients still change their hosts without a reason, and request locks.
-const CHURN: Time = 3 * SECOND;
+const CHURN_DURATION: Time = 3 * SECOND;
 
 /// All clients without a replica.
 pub(super) struct Remotes {
@@ -36,7 +36,7 @@ pub(super) struct Remotes {
     pub all: Vec<Remote>,
     connections: ConnectionId,
     /// Connections that have broken: requests on their way to the host are lost.
-    torn: BTreeSet<ConnectionId>,
+    broken: BTreeSet<ConnectionId>,
 }
 
 #[derive(Default)]
@@ -47,8 +47,8 @@ pub(super) struct Remote {
     /// The id of its session; 0 without one.
     pub session: NodeId,
     host: Option<RemoteHost>,
-    /// When it looks for a host again.
-    away_until: Time,
+    /// When the client connects to a host again.
+    reconnect_at: Time,
     last_number: u64,
     pub calls: BTreeMap<u64, RemoteCall>,
     last_claim: ClaimId,
@@ -57,7 +57,7 @@ pub(super) struct Remote {
 
 /// The connection to a host.
 struct RemoteHost {
-    place: Place,
+    pid: ProcessId,
     connection: ConnectionId,
     /// Whether the host has opened the session.
     is_open: bool,
@@ -71,17 +71,17 @@ struct RemoteHost {
 }
 
 pub(super) struct RemoteCall {
-    wants: Wants,
+    kind: RemoteCallKind,
     /// The command that is proposed.
     payload: Vec<u8>,
     deadline: Option<Time>,
-    /// How often it was sent, each time on another connection.
+    /// How often the command was sent, each time on another connection.
     pub attempts: u32,
     sent_at: Time,
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Wants {
+pub(super) enum RemoteCallKind {
     Act {
         call: Token,
         operation: Operation,
@@ -116,7 +116,7 @@ impl Remotes {
                 .map(|remote| Remote { uses_group: plan.groups > 0 && remote == 2, ..Default::default() })
                 .collect(),
             connections: 0,
-            torn: BTreeSet::new(),
+            broken: BTreeSet::new(),
         }
     }
 }
@@ -137,11 +137,11 @@ impl Remote {
     }
 
     fn is_claiming(&self) -> bool {
-        self.calls.values().any(|call| call.wants.is_about_lock())
+        self.calls.values().any(|call| call.kind.is_about_lock())
     }
 }
 
-impl Wants {
+impl RemoteCallKind {
     fn is_about_lock(self) -> bool {
         matches!(self, Self::Claim { .. } | Self::Release)
     }
@@ -156,19 +156,19 @@ impl World {
     }
 
     /// A client takes its turn.
-    pub(super) fn remote(&mut self, remote: usize) {
+    pub(super) fn run_remote(&mut self, remote: usize) {
         let now = self.now;
-        self.give_up(remote, |call| call.deadline.is_some_and(|deadline| deadline <= now));
+        self.abandon_calls(remote, |call| call.deadline.is_some_and(|deadline| deadline <= now));
         self.maintain_host(remote);
         let Remote { calls, uses_group, .. } = &self.callers.remotes.all[remote];
-        let (is_idle, uses_group) = (calls.len() < CALLS_MAX, *uses_group);
-        if self.now < LAST_CALLS && is_idle && self.callers.remotes.rng.bool() {
+        let (has_room, uses_group) = (calls.len() < CALLS_MAX, *uses_group);
+        if self.now < LAST_CALLS && has_room && self.callers.remotes.rng.bool() {
             match uses_group {
                 true => self.call_group_remotely(remote),
                 false => self.call_remotely(remote),
             }
         }
-        if self.plan.remotes_lock() && !uses_group {
+        if self.plan.remotes_use_locks() && !uses_group {
             self.maintain_remote_lock(remote);
         }
         let client = &self.callers.remotes.all[remote];
@@ -179,7 +179,7 @@ impl World {
             }
             return self.leave_host(remote);
         }
-        let pause = self.callers.remotes.rng.u64(MS..=2 * self.plan.think);
+        let pause = self.callers.remotes.rng.u64(MS..=2 * self.plan.think_time);
         self.schedule(self.now + pause, ScheduledEvent::Remote(remote));
     }
 
@@ -192,15 +192,21 @@ impl World {
         self.trace.note(self.now, &[30, remote as u64, call], || {
             format!("remote {remote}: call {call}, {operation:?}, until {deadline:?}")
         });
-        self.report(REMOTES + remote, &MachineEvent::Called { call, operation, deadline });
-        self.begin_remote_call(remote, Wants::Act { call, operation }, payload, deadline);
+        self.report(FIRST_REMOTE + remote, &MachineEvent::Called { call, operation, deadline });
+        self.begin_remote_call(remote, RemoteCallKind::Act { call, operation }, payload, deadline);
     }
 
-    pub(super) fn begin_remote_call(&mut self, remote: usize, wants: Wants, payload: Vec<u8>, deadline: Option<Time>) {
+    pub(super) fn begin_remote_call(
+        &mut self,
+        remote: usize,
+        kind: RemoteCallKind,
+        payload: Vec<u8>,
+        deadline: Option<Time>,
+    ) {
         let client = &mut self.callers.remotes.all[remote];
         client.last_number += 1;
         let number = client.last_number;
-        client.calls.insert(number, RemoteCall { wants, payload, deadline, attempts: 0, sent_at: self.now });
+        client.calls.insert(number, RemoteCall { kind, payload, deadline, attempts: 0, sent_at: self.now });
         if client.host.as_ref().is_some_and(|host| host.is_open) {
             self.send_call(remote, number);
         }
@@ -215,39 +221,40 @@ impl World {
         let propose = |kind| {
             Requests::of(&[ClientRequest::AnsweredBelow(floor), ClientRequest::Propose { number, kind, payload }])
         };
-        let requests = match call.wants {
-            Wants::Act { operation: Operation { key, action: ObjectAction::Read }, .. } => {
+        let requests = match call.kind {
+            RemoteCallKind::Act { operation: Operation { key, action: ObjectAction::Read }, .. } => {
                 let ask =
-                    ClientAsk::Query { kind: CommandKind::Application, is_stale: false, payload: &key.to_le_bytes() };
+                    ClientRead::Query { kind: CommandKind::Application, is_stale: false, payload: &key.to_le_bytes() };
                 Requests::of(&[ClientRequest::Ask { call: number, timeout_ms: u64::MAX, ask }])
             }
-            Wants::Act { .. } | Wants::Number { .. } => propose(CommandKind::Application),
-            Wants::Claim { .. } | Wants::Release => propose(CommandKind::Coordination),
+            RemoteCallKind::Act { .. } | RemoteCallKind::Number { .. } => propose(CommandKind::Application),
+            RemoteCallKind::Claim { .. } | RemoteCallKind::Release => propose(CommandKind::Coordination),
         };
         self.send_to_host(remote, requests);
     }
 
     /// Ends these calls without an answer. A previous host may still propose their commands.
-    pub(super) fn give_up(&mut self, remote: usize, ends: impl Fn(&RemoteCall) -> bool) {
+    pub(super) fn abandon_calls(&mut self, remote: usize, ends: impl Fn(&RemoteCall) -> bool) {
         let calls = self.callers.remotes.all[remote].calls.iter().filter(|(_, call)| ends(call));
         for (number, attempts) in calls.map(|(number, call)| (*number, call.attempts)).collect::<Vec<_>>() {
-            let how = if attempts == 0 { Ended::NotCommitted } else { Ended::Unknown };
-            self.end_remote_call(remote, REMOTES + remote, number, how);
+            let how = if attempts == 0 { CallOutcome::NotCommitted } else { CallOutcome::Unknown };
+            self.end_remote_call(remote, FIRST_REMOTE + remote, number, how);
         }
     }
 
-    /// Ends a call. `machine` is the host's if the host has answered, otherwise the client's own.
-    pub(super) fn end_remote_call(&mut self, remote: usize, machine: MachineId, number: u64, how: Ended) {
-        let Some(RemoteCall { wants, .. }) = self.callers.remotes.all[remote].calls.remove(&number) else { return };
-        if let Wants::Number { number } = wants {
+    /// Ends a call. `machine` is the host's machine if the host has answered, otherwise the client's own machine
+    /// number.
+    pub(super) fn end_remote_call(&mut self, remote: usize, machine: MachineId, number: u64, how: CallOutcome) {
+        let Some(RemoteCall { kind, .. }) = self.callers.remotes.all[remote].calls.remove(&number) else { return };
+        if let RemoteCallKind::Number { number } = kind {
             self.trace
                 .note(self.now, &[37, number], || format!("remote {remote}: the proposal of {number} ends: {how:?}"));
-            self.figures.remote_calls_of_groups += u64::from(matches!(how, Ended::Answered { .. }));
+            self.figures.remote_calls_of_groups += u64::from(matches!(how, CallOutcome::Answered { .. }));
             self.report(machine, &MachineEvent::GroupCallEnded { number, how });
         }
-        if let Wants::Act { call, .. } = wants {
+        if let RemoteCallKind::Act { call, .. } = kind {
             self.trace.note(self.now, &[31, call], || format!("remote {remote}: call {call} ends: {how:?}"));
-            self.figures.answered += u64::from(matches!(how, Ended::Answered { .. }));
+            self.figures.answered += u64::from(matches!(how, CallOutcome::Answered { .. }));
             self.report(machine, &MachineEvent::CallEnded { call, how });
         }
     }
@@ -258,50 +265,51 @@ impl World {
         let client = &self.callers.remotes.all[remote];
         let waits_since = client.waits_since();
         let Some(host) = &client.host else {
-            if self.now >= client.away_until {
+            if self.now >= client.reconnect_at {
                 self.find_host(remote);
             }
             return;
         };
-        let process = self.machines[host.place.machine].process.as_ref();
-        let is_there = process.is_some_and(|process| process.place == host.place && !process.node.is_closing());
+        let process = self.machines[host.pid.machine].process.as_ref();
+        let is_running = process.is_some_and(|process| process.pid == host.pid && !process.node.is_closing());
         let is_timed_out = waits_since.is_some_and(|since| self.now > since + host.answer_timeout);
-        let churns = self.now < HEALED + CHURN;
+        let churns = self.now < HEALED_AT + CHURN_DURATION;
         let rng = &mut self.callers.remotes.rng;
         let is_silent = churns && rng.u32(0..80) == 0;
-        let goes_one_in = if self.plan.loses_answers { 5 } else { 40 };
-        let goes = is_silent || churns && rng.u32(0..goes_one_in) == 0;
-        if is_there && !is_timed_out && !goes {
+        let leaves_one_in = if self.plan.loses_answers { 5 } else { 40 };
+        let leaves = is_silent || churns && rng.u32(0..leaves_one_in) == 0;
+        if is_running && !is_timed_out && !leaves {
             return;
         }
         let ttl = self.plan.session_ttl;
         let away = if is_silent { rng.u64(ttl / 2..3 * ttl) } else { rng.u64(0..100 * MS) };
-        self.callers.remotes.all[remote].away_until = self.now + away;
+        self.callers.remotes.all[remote].reconnect_at = self.now + away;
         self.leave_host(remote);
     }
 
     fn find_host(&mut self, remote: usize) {
         let newest = self.newest_members();
         let may_host = |machine: &MachineId| {
-            let at = &self.machines[*machine];
-            let runs = at.process.as_ref().is_some_and(|process| !process.node.is_closing());
-            runs && (self.now < HEALED || !at.is_written_off && newest.membership.members.contains_key(&at.node))
+            let machine_state = &self.machines[*machine];
+            let runs = machine_state.process.as_ref().is_some_and(|process| !process.node.is_closing());
+            runs && (self.now < HEALED_AT
+                || !machine_state.is_written_off && newest.membership.members.contains_key(&machine_state.node))
         };
         let hosts = (0..self.plan.machines()).filter(may_host).collect::<Vec<_>>();
         if hosts.is_empty() {
             return;
         }
         let machine = match self.callers.remotes.all[remote].uses_group {
-            true => self.host_with_group(remote, &hosts),
+            true => self.choose_group_host(remote, &hosts),
             false => Some(hosts[self.callers.remotes.rng.usize(0..hosts.len())]),
         };
         let Some(machine) = machine else { return };
         let Remotes { rng, connections, .. } = &mut self.callers.remotes;
-        let Some(place) = self.machines[machine].process.as_ref().map(|process| process.place) else { return };
+        let Some(pid) = self.machines[machine].process.as_ref().map(|process| process.pid) else { return };
         *connections += 1;
-        let is_slow = rng.u32(0..4) == 0 && self.now < HEALED;
+        let is_slow = rng.u32(0..4) == 0 && self.now < HEALED_AT;
         let host = RemoteHost {
-            place,
+            pid,
             connection: *connections,
             is_open: false,
             since: self.now,
@@ -330,21 +338,21 @@ impl World {
     /// Closes the connection. The host notices later, and may or may not receive the requests that are on their way.
     fn leave_host(&mut self, remote: usize) {
         let Some(host) = self.callers.remotes.all[remote].host.take() else { return };
-        let Remotes { rng, torn, .. } = &mut self.callers.remotes;
-        let mut later = rng.u64(0..20 * MS);
-        if self.now < HEALED && rng.bool() {
-            later = rng.u64(SECOND..5 * SECOND);
+        let Remotes { rng, broken, .. } = &mut self.callers.remotes;
+        let mut delay = rng.u64(0..20 * MS);
+        if self.now < HEALED_AT && rng.bool() {
+            delay = rng.u64(SECOND..5 * SECOND);
             if rng.bool() {
-                torn.insert(host.connection);
+                broken.insert(host.connection);
             }
         }
-        let at = host.arrivals.0.max(self.now + later);
-        let left = NetworkEvent::ClientLeft { connection: host.connection };
-        self.schedule(at, ScheduledEvent::Arrival(host.place, Box::new(left)));
+        let at = host.arrivals.0.max(self.now + delay);
+        let left = NetworkEvent::ClientDisconnected { connection: host.connection };
+        self.schedule(at, ScheduledEvent::Arrival(host.pid, Box::new(left)));
     }
 
     /// All clients lose their connections.
-    pub(super) fn part_remotes(&mut self) {
+    pub(super) fn disconnect_remotes(&mut self) {
         (0..self.callers.remotes.all.len()).for_each(|remote| self.leave_host(remote));
     }
 
@@ -354,14 +362,14 @@ impl World {
         let (least, most) = self.plan.latency;
         let arrives = self.now + rng.u64(least..=most) + rng.u64(0..=host.lag);
         host.arrivals.0 = host.arrivals.0.max(arrives);
-        let (at, place) = (host.arrivals.0, host.place);
-        let arrival = NetworkEvent::Client { connection: host.connection, requests };
-        self.schedule(at, ScheduledEvent::Arrival(place, Box::new(arrival)));
+        let (at, pid) = (host.arrivals.0, host.pid);
+        let arrival = NetworkEvent::ClientRequests { connection: host.connection, requests };
+        self.schedule(at, ScheduledEvent::Arrival(pid, Box::new(arrival)));
     }
 
     /// Whether this is a request on a connection that has broken.
-    pub(super) fn is_torn(&self, arrival: &NetworkEvent) -> bool {
-        matches!(arrival, NetworkEvent::Client { connection, .. } if self.callers.remotes.torn.contains(connection))
+    pub(super) fn is_on_broken_connection(&self, arrival: &NetworkEvent) -> bool {
+        matches!(arrival, NetworkEvent::ClientRequests { connection, .. } if self.callers.remotes.broken.contains(connection))
     }
 
     /// Sends a node's answer to its client, if the two are still connected.
@@ -391,9 +399,9 @@ impl World {
     pub(super) fn reply_arrives(&mut self, remote: usize, connection: ConnectionId, reply: ToClient) {
         let client = &mut self.callers.remotes.all[remote];
         let Some(host) = client.host.as_mut().filter(|host| host.connection == connection) else { return };
-        let Place { machine, .. } = host.place;
+        let ProcessId { machine, .. } = host.pid;
         // The host's process has ended, and the client will notice that the connection is broken.
-        if self.machines[machine].process.as_ref().is_none_or(|process| process.place != host.place) {
+        if self.machines[machine].process.as_ref().is_none_or(|process| process.pid != host.pid) {
             return;
         }
         match reply {
@@ -407,35 +415,35 @@ impl World {
             }
             ToClient::Expired => {
                 (client.session, host.is_open, host.since) = (0, false, self.now);
-                self.session_expired(remote);
+                self.handle_expired_session(remote);
             }
             ToClient::Outcome { number, index, outcome } if outcome.is_empty() => {
-                self.try_refused(remote, number);
-                self.end_remote_call(remote, machine, number, Ended::AppliedWithoutResult { index });
+                self.report_if_refused(remote, number);
+                self.end_remote_call(remote, machine, number, CallOutcome::AppliedWithoutResult { index });
             }
             ToClient::Outcome { number, index, outcome } => {
                 let Some(call) = client.calls.get(&number) else { return };
-                self.figures.second_copies += u64::from(call.attempts > 1);
-                if call.wants.is_about_lock() {
+                self.figures.resent_commands += u64::from(call.attempts > 1);
+                if call.kind.is_about_lock() {
                     let answer = decode_claims(&outcome).expect("a node wrote it");
                     self.remote_lock_answered(remote, number, &answer);
                 } else {
-                    let how = Ended::Answered { index: Some(index), answer: answer_of(&outcome) };
+                    let how = CallOutcome::Answered { index: Some(index), answer: decode_answer(&outcome) };
                     self.end_remote_call(remote, machine, number, how);
                 }
             }
             ToClient::Refused { number, is_unsent, .. } => {
                 let attempts = client.calls.get(&number).map_or(0, |call| call.attempts);
                 // If the command was sent more than once, a previous host may have proposed it.
-                let how = if is_unsent && attempts <= 1 { Ended::NotCommitted } else { Ended::Unknown };
+                let how = if is_unsent && attempts <= 1 { CallOutcome::NotCommitted } else { CallOutcome::Unknown };
                 self.end_remote_call(remote, machine, number, how);
             }
             ToClient::Answered { call: number, answer, .. } => {
-                let how = Ended::Answered { index: None, answer: answer_of(&answer) };
+                let how = CallOutcome::Answered { index: None, answer: decode_answer(&answer) };
                 self.end_remote_call(remote, machine, number, how);
             }
             ToClient::NoGroup { problem, .. } => {
-                if problem == Problem::Refused {
+                if problem == ReadFailure::Refused {
                     self.forget_group(remote);
                 }
                 self.leave_host(remote);
@@ -446,13 +454,13 @@ impl World {
     }
 
     /// The session of this client has ended. Commands that it has sent may be applied or not, and its locks are free.
-    fn session_expired(&mut self, remote: usize) {
+    fn handle_expired_session(&mut self, remote: usize) {
         self.figures.expired += 1;
         self.trace.note(self.now, &[33, remote as u64], || format!("remote {remote}: its session has expired"));
         // Claims on locks end with the session.
-        self.give_up(remote, |call| call.attempts > 0 || call.wants.is_about_lock());
+        self.abandon_calls(remote, |call| call.attempts > 0 || call.kind.is_about_lock());
         if let Some(RemoteClaim { name, .. }) = self.callers.remotes.all[remote].lock.take() {
-            self.report(REMOTES + remote, &MachineEvent::LeavesLock { name });
+            self.report(FIRST_REMOTE + remote, &MachineEvent::LeavesLock { name });
         }
         self.open_session(remote);
     }
@@ -467,17 +475,17 @@ impl World {
         let client = &mut all[remote];
         let is_claiming = client.is_claiming();
         let Some(lock) = &mut client.lock else {
-            if client.session == 0 || is_claiming || now >= HEALED + CHURN || rng.u32(0..6) > 0 {
+            if client.session == 0 || is_claiming || now >= HEALED_AT + CHURN_DURATION || rng.u32(0..6) > 0 {
                 return;
             }
-            let mut name = rng.u64(0..NAMES);
+            let mut name = rng.u64(0..SHARED_LOCKS);
             if self.plan.loses_answers && rng.bool() {
-                name = UNUSED + self.callers.locks.next_number();
+                name = FIRST_SINGLE_USE_LOCK + self.callers.locks.next_number();
             }
             client.last_claim += 1;
             client.lock =
                 Some(RemoteClaim { name, claim: client.last_claim, renewed_at: now, held: None, is_over: false });
-            self.report(REMOTES + remote, &MachineEvent::WantsLock { name });
+            self.report(FIRST_REMOTE + remote, &MachineEvent::RequestsLock { name });
             return self.claim_remotely(remote);
         };
         let is_lost = now >= lock.renewed_at + lease(ttl);
@@ -485,7 +493,7 @@ impl World {
             lock.is_over = true;
             let name = lock.name;
             self.trace.note(now, &[34, remote as u64, name], || format!("remote {remote} lets go of lock {name}"));
-            self.report(REMOTES + remote, &MachineEvent::LeavesLock { name });
+            self.report(FIRST_REMOTE + remote, &MachineEvent::LeavesLock { name });
         }
         if is_claiming {
             return;
@@ -493,7 +501,7 @@ impl World {
         match self.callers.remotes.all[remote].lock.take_if(|lock| lock.is_over) {
             Some(RemoteClaim { claim, .. }) => {
                 let payload = coordination::CoordinationAction::Release { claim }.encode();
-                self.begin_remote_call(remote, Wants::Release, payload, None);
+                self.begin_remote_call(remote, RemoteCallKind::Release, payload, None);
             }
             None => self.claim_remotely(remote),
         }
@@ -505,31 +513,35 @@ impl World {
         let (name, ttl_ns) = (name.to_string(), self.plan.lock_ttl.unwrap_or(0));
         let payload =
             coordination::CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns, note: String::new() }.encode();
-        self.begin_remote_call(remote, Wants::Claim { at: self.now }, payload, None);
+        self.begin_remote_call(remote, RemoteCallKind::Claim { at: self.now }, payload, None);
     }
 
     /// Reports to the checkers that the client did not get a lock at once, if only this client has requested that lock
-    /// ([`UNUSED`]).
-    fn try_refused(&mut self, remote: usize, number: u64) {
+    /// ([`FIRST_SINGLE_USE_LOCK`]).
+    fn report_if_refused(&mut self, remote: usize, number: u64) {
         let client = &self.callers.remotes.all[remote];
-        let is_claim = client.calls.get(&number).is_some_and(|call| matches!(call.wants, Wants::Claim { .. }));
-        if let Some(name) = client.lock.as_ref().map(|lock| lock.name).filter(|name| is_claim && *name >= UNUSED) {
-            self.report(REMOTES + remote, &MachineEvent::RefusedLock { name });
+        let is_claim = client.calls.get(&number).is_some_and(|call| matches!(call.kind, RemoteCallKind::Claim { .. }));
+        if let Some(name) =
+            client.lock.as_ref().map(|lock| lock.name).filter(|name| is_claim && *name >= FIRST_SINGLE_USE_LOCK)
+        {
+            self.report(FIRST_REMOTE + remote, &MachineEvent::RefusedLock { name });
         }
     }
 
     fn remote_lock_answered(&mut self, remote: usize, number: u64, answer: &coordination::ClaimAnswer) {
         if *answer == coordination::ClaimAnswer::Waits {
-            self.try_refused(remote, number);
+            self.report_if_refused(remote, number);
         }
         let (now, lease) = (self.now, lease(self.remote_lock_ttl()));
         let Remotes { rng, all, .. } = &mut self.callers.remotes;
-        let Some(RemoteCall { wants: Wants::Claim { at }, .. }) = all[remote].calls.remove(&number) else { return };
+        let Some(RemoteCall { kind: RemoteCallKind::Claim { at }, .. }) = all[remote].calls.remove(&number) else {
+            return;
+        };
         let Some(lock) = all[remote].lock.as_mut().filter(|lock| !lock.is_over) else { return };
         let is_lost = lock.held.is_some() && now >= lock.renewed_at + lease;
         lock.renewed_at = if is_lost { lock.renewed_at } else { at };
         let coordination::ClaimAnswer::Holds(token) = *answer else { return };
-        let longest = if now < HEALED { 2 * SECOND } else { 50 * MS };
+        let longest = if now < HEALED_AT { 2 * SECOND } else { 50 * MS };
         let (_, name) = (*lock.held.get_or_insert_with(|| (token, now + rng.u64(0..longest))), lock.name);
         let until = lock.renewed_at + lease;
         // If the lease has already ended, the lock will be released unused.
@@ -537,7 +549,7 @@ impl World {
             self.trace.note(now, &[35, remote as u64, name, token], || {
                 format!("remote {remote} holds lock {name} with token {token}")
             });
-            self.report(REMOTES + remote, &MachineEvent::HoldsLock { name, token, until });
+            self.report(FIRST_REMOTE + remote, &MachineEvent::HoldsLock { name, token, until });
         }
     }
 

@@ -6,18 +6,18 @@ use std::ops::ControlFlow;
 use raft::eraftpb::EntryType;
 
 use super::clock::{Time, MS};
-use super::event::{MachineEvent, Stopped};
+use super::event::{MachineEvent, StopReason};
 use super::machine::{Process, ToApplication};
 use super::network::{MachineId, Packet, PeerConnections};
-use super::plan::{Crash, HEALED};
+use super::plan::{Crash, HEALED_AT};
 use super::trace::hash_of;
 use super::world::{ScheduledEvent, World};
-use crate::driver::persister::gather;
+use crate::driver::persister::batch_tasks;
 use crate::engine::membership::Change;
-use crate::engine::{Fault, GroupId, Leadership, NodeId, Persist, BOOTSTRAP, FIRST_GROUP};
+use crate::engine::{Fault, GroupId, Leadership, NodeId, PersistRequest, BOOTSTRAP, FIRST_GROUP};
 use crate::node::round::{round, Environment};
-use crate::node::{Moment, Node, Output, Routes, Task};
-use crate::port::{Completion, Ended, Request};
+use crate::node::{ClockReading, Node, Output, Routes, WriteTask};
+use crate::port::{Completion, Exclusion, Request};
 use crate::transport;
 
 /// The state is hashed once in this many rounds.
@@ -32,7 +32,7 @@ pub(super) enum Halt {
     /// The engine cannot continue.
     Fault(Fault),
     /// The node was removed, or the cluster was recovered without it.
-    Ended(Ended),
+    Ended(Exclusion),
 }
 
 impl From<Fault> for Halt {
@@ -41,8 +41,8 @@ impl From<Fault> for Halt {
     }
 }
 
-impl From<Ended> for Halt {
-    fn from(ended: Ended) -> Self {
+impl From<Exclusion> for Halt {
+    fn from(ended: Exclusion) -> Self {
         Self::Ended(ended)
     }
 }
@@ -76,11 +76,11 @@ impl Environment for RunningProcess<'_> {
     }
 
     fn with_routes<T>(&mut self, f: impl FnOnce(&mut Node, &dyn Routes) -> T) -> T {
-        let (node, routes) = self.process.parts();
+        let (node, routes) = self.process.node_and_routes();
         f(node, &routes)
     }
 
-    fn now(&self) -> Moment {
+    fn now(&self) -> ClockReading {
         self.world.moment(self.machine)
     }
 
@@ -103,7 +103,7 @@ impl Environment for RunningProcess<'_> {
         let before = answer.durable.node_record.map(|_| process.node.members.borrow().formation.stage().clone());
         process.node.handle_durable(answer.durable);
         if before.is_some_and(|before| *process.node.members.borrow().formation.stage() != before) {
-            world.stage_was_stored();
+            world.handle_stage_stored();
         }
         for (group, index, outcome) in std::mem::take(&mut process.queues.captured) {
             process.node.handle_captured(group, index, outcome);
@@ -113,13 +113,13 @@ impl Environment for RunningProcess<'_> {
 
     fn pass_network_events(&mut self) {
         let Self { world, process, .. } = self;
-        for event in std::mem::take(&mut process.network.occurred) {
-            let is_end = matches!(event, transport::NetworkEvent::Ended { .. });
-            let before = process.node.replica.engine.followed();
-            let (node, routes) = process.parts();
+        for event in std::mem::take(&mut process.network.events) {
+            let is_end = matches!(event, transport::NetworkEvent::ProcessEnded { .. });
+            let before = process.node.replica.engine.raft_leader_id();
+            let (node, routes) = process.node_and_routes();
             node.handle(event, &routes);
-            if is_end && process.node.replica.engine.followed() != before {
-                world.figures.succeeded += 1;
+            if is_end && process.node.replica.engine.raft_leader_id() != before {
+                world.figures.leader_ends_detected += 1;
                 world.trace.note(world.now, &[40, process.id, before], || {
                     format!("node {}: the process of its leader, node {before}, has ended", process.id)
                 });
@@ -135,26 +135,26 @@ impl Environment for RunningProcess<'_> {
             process.node.handle_proposal(proposal);
         }
         for request in inbox.requests {
-            let (node, routes) = process.parts();
+            let (node, routes) = process.node_and_routes();
             node.handle_request(request, &routes)?;
         }
         for (group, answers) in std::mem::take(&mut process.groups.answers) {
             let answers = (!answers.is_empty()).then_some(Request::ApplicationAnswers(answers));
-            let (node, routes) = process.parts();
+            let (node, routes) = process.node_and_routes();
             node.handle_group_requests(group, [], answers, &routes)?;
         }
         for (group, proposal) in std::mem::take(&mut process.groups.inbox) {
-            let (node, routes) = process.parts();
+            let (node, routes) = process.node_and_routes();
             node.handle_group_requests(group, [proposal], [], &routes)?;
         }
         Ok(())
     }
 
-    fn ticked(&mut self) {
+    fn on_tick(&mut self) {
         self.world.readmit(self.machine, self.process);
     }
 
-    fn carry_out(&mut self) -> Result<(), Halt> {
+    fn run_outputs(&mut self) -> Result<(), Halt> {
         self.world.carry_out(self.machine, self.process)
     }
 
@@ -179,15 +179,15 @@ impl Environment for RunningProcess<'_> {
         self.process.groups.applications.values().map(|application| application.unapplied_bytes).sum()
     }
 
-    fn handed_out(&mut self, group: GroupId, has_withheld: bool) {
+    fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool) {
         if let Some(application) = self.process.groups.applications.get_mut(&group) {
             application.has_withheld = has_withheld;
         }
     }
 
     fn send_completions(&mut self, _: bool) {
-        self.world.complete(self.process);
-        self.world.observe(self.machine, self.process);
+        self.world.pass_completions(self.process);
+        self.world.report_state(self.machine, self.process);
     }
 }
 
@@ -204,16 +204,16 @@ impl World {
         let Some(mut process) = self.machines[machine].process.take() else { return };
         process.rounds += 1;
         match round(&mut RunningProcess { world: self, machine, process: &mut process }) {
-            Ok(ControlFlow::Break(())) => self.close_in_order(machine, process),
+            Ok(ControlFlow::Break(())) => self.close_gracefully(machine, process),
             Ok(ControlFlow::Continue(())) => {
                 let at = self.next_round(machine, &mut process);
                 self.machines[machine].process = Some(process);
                 self.wake(machine, at);
             }
             Err(Halt::Crash(kind)) => self.crash(machine, process, kind),
-            Err(Halt::Disk) => self.stop_by_disk(machine, process),
-            Err(Halt::Ended(ended)) => self.end_for_good(machine, process, ended),
-            Err(Halt::Fault(fault)) => self.stop(machine, process, &Stopped::ByItself(fault.to_string())),
+            Err(Halt::Disk) => self.stop_on_disk_failure(machine, process),
+            Err(Halt::Ended(ended)) => self.stop_permanently(machine, process, ended),
+            Err(Halt::Fault(fault)) => self.stop(machine, process, &StopReason::ByItself(fault.to_string())),
         }
     }
 
@@ -245,8 +245,8 @@ impl World {
                     }
                 }
                 Output::Write(task) => {
-                    if let Task::Ready(FIRST_GROUP, persist) = &task {
-                        self.watch_ready(machine, process, persist);
+                    if let WriteTask::Ready(FIRST_GROUP, persist) = &task {
+                        self.report_ready(machine, process, persist);
                     }
                     process.persister.tasks.push(task);
                 }
@@ -257,7 +257,7 @@ impl World {
                         (Completion::Apply { bytes, .. }, Some(application)) => application.unapplied_bytes += bytes,
                         _ if group != FIRST_GROUP => {}
                         (Completion::Apply { bytes, .. }, None) => process.application.unapplied_bytes += bytes,
-                        (Completion::Leadership(leadership), _) => self.watch_leader(machine, process.id, leadership),
+                        (Completion::Leadership(leadership), _) => self.report_leader(machine, process.id, leadership),
                         _ => {}
                     }
                     process.queues.completions.push(ToApplication::Completion(group, completion));
@@ -281,7 +281,7 @@ impl World {
                         .completions
                         .push(ToApplication::Completion(name.group, Completion::Restore { file }));
                 }
-                Output::RemoveSnapshots { but } => {
+                Output::RemoveSnapshots { keep: but } => {
                     self.machines[machine].storage.snapshots.retain(&but).expect("a simulated disk lets go of files");
                 }
                 Output::LearnAddress { peer, source, address } => self.learn_address(process, peer, source, &address),
@@ -289,15 +289,15 @@ impl World {
                     process.network.addresses.remove(&peer);
                 }
                 Output::ClearGuesses => {
-                    process.network.addresses.values_mut().for_each(|addresses| addresses.guess(Vec::new()));
+                    process.network.addresses.values_mut().for_each(|addresses| addresses.set_guesses(Vec::new()));
                 }
-                Output::HangUp(peer) => {
+                Output::Disconnect(peer) => {
                     let connections =
                         process.network.peers.get(&peer).map(|peer| peer.connections().collect::<Vec<_>>());
                     connections.into_iter().flatten().for_each(|connection| self.close_local(process, connection));
                 }
-                Output::Members => self.watch_members(machine, process),
-                Output::Changes(changes) => self.watch_changes(machine, process, &changes),
+                Output::MembersChanged => self.trace_members(machine, process),
+                Output::LogAutoChanges(changes) => self.report_changes(machine, process, &changes),
             }
         }
         Ok(())
@@ -305,7 +305,7 @@ impl World {
 
     // Reports to the checkers and to the schedule
 
-    fn watch_ready(&mut self, machine: MachineId, process: &mut Process, persist: &Persist) {
+    fn report_ready(&mut self, machine: MachineId, process: &mut Process, persist: &PersistRequest) {
         let term = persist.hard_state.as_ref().map(|hard_state| hard_state.term);
         // Snapshots that the node has taken itself belong to no Ready, and have number 0.
         if let Some((index, term)) = persist.truncated.filter(|_| persist.number > 0) {
@@ -314,7 +314,7 @@ impl World {
                 format!("node {}: installs a snapshot at {index}", process.id)
             });
             self.report(machine, &MachineEvent::Installed { begin: (index, term) });
-            self.trouble_install(machine, process);
+            self.inject_install_faults(machine, process);
         }
         if !persist.entries.is_empty() {
             if persist.entries.iter().any(|entry| entry.entry_type == EntryType::EntryConfChangeV2 as i32) {
@@ -324,7 +324,7 @@ impl World {
         }
     }
 
-    fn watch_leader(&mut self, machine: MachineId, id: NodeId, leadership: &Leadership) {
+    fn report_leader(&mut self, machine: MachineId, id: NodeId, leadership: &Leadership) {
         let (term, leader) = (leadership.term, leadership.leader);
         let numbers = [3, machine as u64, term, leader.unwrap_or(0)];
         self.trace.note(self.now, &numbers, || format!("node {id}: term {term}, leader {leader:?}"));
@@ -334,7 +334,7 @@ impl World {
         }
     }
 
-    fn watch_members(&mut self, machine: MachineId, process: &mut Process) {
+    fn trace_members(&mut self, machine: MachineId, process: &mut Process) {
         let membership = process.node.replica.engine.membership();
         self.trace.note(self.now, &[21, machine as u64, membership.version], || {
             format!("node {}: members {membership:?}, {:?}", process.id, process.node.replica.engine.conf_state())
@@ -342,17 +342,18 @@ impl World {
         self.crash_in_change(process);
     }
 
-    fn watch_changes(&mut self, machine: MachineId, process: &Process, changes: &[Change]) {
+    fn report_changes(&mut self, machine: MachineId, process: &Process, changes: &[Change]) {
         let id = process.id;
         self.trace.note(self.now, &[22, machine as u64], || format!("node {id}: by itself {changes:?}"));
-        // A removal is not reported if it was requested before: the member is then leaving its groups (`leaves_since`).
-        // The member may even be gone already, because a new leader may have applied its removal in this same round.
+        // A removal is not reported if the member is already leaving its groups (`leaving_since`) because of an earlier
+        // request. The member may even be gone already, because a new leader may have applied its removal in this same
+        // round.
         let members = &process.node.replica.engine.membership().members;
-        let leaves = |id: &NodeId| members.get(id).is_none_or(|member| member.leaves_since > 0);
+        let is_leaving = |id: &NodeId| members.get(id).is_none_or(|member| member.leaving_since > 0);
         for change in changes {
             match change {
-                Change::Remove(id) if !leaves(id) => {
-                    self.report(machine, &MachineEvent::Displaces { id: *id, is_healthy: self.is_healthy(*id) });
+                Change::Remove(id) if !is_leaving(id) => {
+                    self.report(machine, &MachineEvent::RequestsRemoval { id: *id, is_healthy: self.is_healthy(*id) });
                 }
                 _ => {}
             }
@@ -366,23 +367,23 @@ impl World {
         if persister.writing.is_some() || persister.queue.is_empty() || persister.answer.failure.is_some() {
             return;
         }
-        let gathered = gather(std::mem::take(&mut process.persister.queue));
+        let gathered = batch_tasks(std::mem::take(&mut process.persister.queue));
         let disk = &self.machines[machine];
         disk.storage.disk.begin(&gathered.batch);
         let slow = disk.faults.slow_disk.filter(|(_, until)| *until > self.now).map(|(fsync, _)| fsync);
         let (least, most) = self.plan.fsync;
-        let takes = match (gathered.batch.sync, slow) {
+        let duration = match (gathered.batch.sync, slow) {
             (false, _) => MS / 50,
             (true, Some(fsync)) => fsync,
             (true, None) => self.rng.u64(least..=most),
         };
         process.persister.writing = Some(gathered);
-        self.schedule(self.now + takes, ScheduledEvent::Written(process.place));
+        self.schedule(self.now + duration, ScheduledEvent::Written(process.pid));
     }
 
     /// In some runs, processes crash and disks are slow when a snapshot is installed.
-    fn trouble_install(&mut self, machine: MachineId, process: &mut Process) {
-        if !self.plan.troubled_installs || self.now >= HEALED {
+    fn inject_install_faults(&mut self, machine: MachineId, process: &mut Process) {
+        if !self.plan.has_install_faults || self.now >= HEALED_AT {
             return;
         }
         match self.rng.u32(0..4) {
@@ -405,40 +406,40 @@ impl World {
     }
 
     /// Passes completions to the application, and schedules its next turn.
-    pub(super) fn complete(&mut self, process: &mut Process) {
+    pub(super) fn pass_completions(&mut self, process: &mut Process) {
         if process.queues.completions.is_empty() {
             return;
         }
         process.application.completions.extend(process.queues.completions.drain(..));
         if !std::mem::replace(&mut process.application.is_due, true) {
             let at = self.now + self.rng.u64(MS / 100..MS / 2);
-            self.schedule(at, ScheduledEvent::Turn(process.place));
+            self.schedule(at, ScheduledEvent::Turn(process.pid));
         }
     }
 
-    fn observe(&mut self, machine: MachineId, process: &mut Process) {
+    fn report_state(&mut self, machine: MachineId, process: &mut Process) {
         let followers = process.node.replica.engine.followers();
-        if let Some((term, last, peers)) = followers.as_ref().filter(|_| followers != process.seen.followers) {
-            self.report(machine, &MachineEvent::Follow { term: *term, last: *last, peers });
+        if let Some((term, last, peers)) = followers.as_ref().filter(|_| followers != process.reported.followers) {
+            self.report(machine, &MachineEvent::FollowerProgress { term: *term, last: *last, peers });
         }
-        process.seen.followers = followers;
+        process.reported.followers = followers;
         self.report_members(machine, process);
         if process.rounds % ROUNDS_PER_DIGEST != 0 {
             return;
         }
         // Once the cluster is formed, the hash changes only when an entry is applied, so it is computed only then.
-        if process.seen.digest.0 <= BOOTSTRAP.0
-            || process.seen.digest.0 != process.node.replica.engine.cursors().applied
+        if process.reported.digest.0 <= BOOTSTRAP.0
+            || process.reported.digest.0 != process.node.replica.engine.progress().applied
         {
-            process.seen.digest = process.node.replica.engine.digest();
+            process.reported.digest = process.node.replica.engine.digest();
         }
-        let (applied, digest) = process.seen.digest;
+        let (applied, digest) = process.reported.digest;
         self.report(machine, &MachineEvent::Digest { applied, digest });
         let open_calls = self.callers.workload.open_calls(machine) + self.callers.operator.open_calls(machine);
         let open_calls = open_calls + self.callers.group_clients.open_table_calls(machine);
         let open_calls = open_calls + process.application.locks.open_calls();
         let sizes = process.node.replica.engine.sizes();
-        self.report(machine, &MachineEvent::Held { sizes: &sizes, open_calls });
+        self.report(machine, &MachineEvent::MemoryUsage { sizes: &sizes, open_calls });
         self.trace.note(self.now, &[4, machine as u64, applied, digest], || {
             format!("node {}: applied through {applied}", process.id)
         });

@@ -10,24 +10,24 @@ const RUNS_MAX: usize = 300;
 pub fn shrink(plan: &Plan) -> (Plan, Run) {
     let mut best = plan.clone();
     let mut runs = 0;
-    let mut part = best.faults.len().max(1);
+    let mut chunk_len = best.faults.len().max(1);
     // Leave out all faults, then halves, quarters, and so on down to single ones, until none can be left out.
-    while part > 0 && runs < RUNS_MAX {
+    while chunk_len > 0 && runs < RUNS_MAX {
         let mut at = 0;
-        let mut shorter = false;
+        let mut has_shrunk = false;
         while at < best.faults.len() && runs < RUNS_MAX {
             let mut candidate = best.clone();
-            candidate.faults.drain(at..(at + part).min(candidate.faults.len()));
+            candidate.faults.drain(at..(at + chunk_len).min(candidate.faults.len()));
             runs += 1;
             if run(&candidate, false).violation.is_some() {
                 best = candidate;
-                shorter = true;
+                has_shrunk = true;
             } else {
-                at += part;
+                at += chunk_len;
             }
         }
-        if !(shorter && part == 1) {
-            part /= 2;
+        if !(has_shrunk && chunk_len == 1) {
+            chunk_len /= 2;
         }
     }
     let run = run(&best, true);

@@ -13,15 +13,15 @@ pub struct ApplicationState {
 
 impl ApplicationState {
     /// Makes this state equal to `other`. Since the two were last equal, `other` has changed only the objects `used`.
-    pub fn follow(&mut self, other: &Self, used: impl IntoIterator<Item = Key>) {
-        self.objects.follow(&other.objects, used);
+    pub fn catch_up_with(&mut self, other: &Self, used: impl IntoIterator<Item = Key>) {
+        self.objects.copy_from(&other.objects, used);
         self.digest = other.digest;
     }
 
     /// Encodes the state for a snapshot.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut words = vec![self.digest];
-        self.objects.put(&mut words);
+        self.objects.encode_words(&mut words);
         words.iter().flat_map(|word| word.to_le_bytes()).collect()
     }
 
@@ -31,7 +31,7 @@ impl ApplicationState {
         let is_whole = words.remainder().is_empty();
         let mut words = words.filter_map(|word| word.try_into().ok().map(u64::from_le_bytes));
         let digest = words.next().filter(|_| is_whole)?;
-        Some(Self { digest, objects: Objects::take(&mut words)? })
+        Some(Self { digest, objects: Objects::decode_words(&mut words)? })
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::cli::{find_mutant, many, new_seed, on_all_processors, SEEDS_PER_MUTANT};
+use super::cli::{find_mutant, new_seed, on_all_processors, run_seeds, SEEDS_PER_MUTANT};
 use super::groups::BUSY_PAUSE;
 use super::plan::Plan;
 use super::run;
@@ -29,7 +29,7 @@ fn rounds(few: u64, nightly: u64) -> u64 {
 #[test]
 fn new_seeds_find_nothing() {
     let time = Duration::from_secs(rounds(10, 60));
-    assert_eq!(many(new_seed(), u64::from(u32::MAX), time), ExitCode::SUCCESS);
+    assert_eq!(run_seeds(new_seed(), u64::from(u32::MAX), time), ExitCode::SUCCESS);
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn a_seed_decides_everything() {
 }
 
 #[test]
-fn what_once_failed_does_not_fail_again() {
+fn the_seeds_of_the_corpus_pass() {
     let lines = include_str!("tests/corpus.txt").lines().filter(|line| !line.starts_with('#'));
     on_all_processors(lines, |line| {
         let mut words = line.split_whitespace();
@@ -58,22 +58,22 @@ fn what_once_failed_does_not_fail_again() {
 /// Two busy groups get their leaders on different nodes, even if both have the same preferred leader.
 #[test]
 fn the_leaders_of_busy_groups_go_to_different_nodes() {
-    let mut moved = 0;
+    let mut shared_preferences = 0;
     for seed in 0..rounds(4, 8) {
-        let plan = Plan { nodes: 3, files: false, faults: Vec::new(), ..Plan::of_edition(seed, 1) };
+        let plan = Plan { nodes: 3, uses_files: false, faults: Vec::new(), ..Plan::of_edition(seed, 1) };
         let mut world = World::new(&Plan { groups: 2, group_pause: BUSY_PAUSE, ..plan }, false);
         assert!(world.run().is_ok(), "seed {seed}");
         let node = &world.machines[0].process.as_ref().unwrap().node;
         let groups = node.replica.engine.groups().iter().map(|(group, _)| group).collect::<Vec<_>>();
-        let meant = groups.iter().filter_map(|group| preferred_leader(*group, &[1, 2, 3])).collect::<BTreeSet<_>>();
+        let preferred = groups.iter().filter_map(|group| preferred_leader(*group, &[1, 2, 3])).collect::<BTreeSet<_>>();
         let leaders = groups.iter().filter_map(|group| node.group(*group)?.engine.leader().0).collect::<BTreeSet<_>>();
         assert_eq!((groups.len(), leaders.len()), (2, 2), "seed {seed}");
-        moved += usize::from(meant.len() == 1);
+        shared_preferences += usize::from(preferred.len() == 1);
     }
-    assert!(moved > 0, "no two groups were meant to have the same leader");
+    assert!(shared_preferences > 0, "no two groups were meant to have the same leader");
 }
 
-/// If the simulator called an engine directly, it could do so in another way than a real process.
+/// If the simulator called an engine directly, its calls could differ from those of a real process.
 #[test]
 fn only_nodes_drive_engines() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/sim");
@@ -113,11 +113,20 @@ fn only_the_node_orders_its_round() {
 #[test]
 fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
     /// The first seed whose clients without a replica use groups. About one seed in thirty has such clients.
-    const RAREST: u64 = 43;
+    const FIRST_SEED: u64 = 43;
     let mut total = RunFigures::default();
-    for seed in RAREST..RAREST + 200 {
+    for seed in FIRST_SEED..FIRST_SEED + 200 {
         total.add(&run(&Plan::new(seed), false).figures);
-        let RunFigures { lost, late, repeated, second_copies, expired, succeeded, remote_calls_of_groups, .. } = total;
+        let RunFigures {
+            lost,
+            late,
+            repeated,
+            resent_commands: second_copies,
+            expired,
+            leader_ends_detected: succeeded,
+            remote_calls_of_groups,
+            ..
+        } = total;
         if ![lost, late, repeated, second_copies, expired, succeeded, remote_calls_of_groups].contains(&0) {
             return;
         }

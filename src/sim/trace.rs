@@ -15,8 +15,8 @@ impl Trace {
         Self { hash: 0, lines: record.then(Vec::new) }
     }
 
-    /// Records something: numbers for the hash, which are the same in every run of the seed, and words for the
-    /// transcript.
+    /// Records an event. `numbers` go into the hash, and must be the same in every run of the seed. `words` returns the
+    /// line for the transcript.
     pub fn note(&mut self, time: Time, numbers: &[u64], words: impl FnOnce() -> String) {
         self.mix(time);
         for number in numbers {
@@ -55,8 +55,8 @@ pub fn hash_of(bytes: &[u8]) -> u64 {
     hash ^ hash >> 29
 }
 
-/// Combines two numbers.
-pub fn mixed(one: u64, other: u64) -> u64 {
+/// Hashes two numbers into one.
+pub fn hash_pair(one: u64, other: u64) -> u64 {
     let mixed = (one.rotate_left(23) ^ other).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed ^ mixed >> 32
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use super::clock::Time;
 use super::event::MachineEvent;
 use super::network::MachineId;
-use super::operator::FIRST as CHANGES;
+use super::operator::FIRST_TOKEN as FIRST_CHANGE_TOKEN;
 use super::plan::Target;
 use super::world::World;
 use crate::engine::Token;
 use crate::port::Request;
 
 /// The token of the first call for a leadership transfer. Clients' calls have lower tokens.
-const FIRST: Token = 1 << 48;
+const FIRST_TOKEN: Token = 1 << 48;
 
 /// The calls for leadership transfers.
 #[derive(Default)]
@@ -25,22 +25,22 @@ pub struct TransferCalls {
 
 impl World {
     /// An application asks for a leadership transfer, if it runs and its node is not closing.
-    pub(super) fn call_for_leader(&mut self, target: Target, to: Option<MachineId>, timeout: Option<Time>) {
+    pub(super) fn request_transfer(&mut self, target: Target, to: Option<MachineId>, timeout: Option<Time>) {
         let machine = self.resolve(target);
         if !self.may_call(machine) {
             return;
         }
         let (deadline_ns, deadline) = self.deadline(machine, timeout);
-        let token = FIRST + self.callers.transfers.count;
+        let token = FIRST_TOKEN + self.callers.transfers.count;
         self.callers.transfers.count += 1;
         self.callers.transfers.pending.insert(token, machine);
-        self.report(machine, &MachineEvent::CalledForLeader { call: token, deadline });
+        self.report(machine, &MachineEvent::TransferCalled { call: token, deadline });
         let to = to.map(|to| self.machines[to].node);
-        self.ask(machine, Request::TransferLeader { token, to, deadline_ns });
+        self.send_request(machine, Request::TransferLeader { token, to, deadline_ns });
     }
 
     /// An application asks its node for something.
-    pub(super) fn ask(&mut self, machine: MachineId, request: Request) {
+    pub(super) fn send_request(&mut self, machine: MachineId, request: Request) {
         if let Some(process) = &mut self.machines[machine].process {
             process.queues.inbox.requests.push(request);
         }
@@ -50,10 +50,10 @@ impl World {
     /// A call for a leadership transfer ends. Returns `false` if `token` belongs to another kind of call.
     pub(super) fn end_transfer(&mut self, token: Token, is_lost: bool) -> bool {
         let Some(machine) = self.callers.transfers.pending.remove(&token) else {
-            return (FIRST..CHANGES).contains(&token);
+            return (FIRST_TOKEN..FIRST_CHANGE_TOKEN).contains(&token);
         };
         self.trace.note(self.now, &[20, token], || format!("the call for another leader on machine {machine} ends"));
-        self.report(machine, &MachineEvent::LeaderCallEnded { call: token, is_lost });
+        self.report(machine, &MachineEvent::TransferCallEnded { call: token, is_lost });
         true
     }
 

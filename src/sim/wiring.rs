@@ -9,12 +9,12 @@ use std::rc::Rc;
 
 use super::clock::{Time, MS, SECOND};
 use super::machine::Process;
-use super::network::{arrived, ConnectionId, MachineId, Packet, Place, ACCEPTOR, DIALLER};
+use super::network::{event_of_packet, ConnectionId, MachineId, Packet, ProcessId, ACCEPTOR, DIALLER};
 use super::round::fingerprint;
 use super::world::{ScheduledEvent, World};
 use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
-use crate::transport::handshake::check_ends;
+use crate::transport::handshake::check_peer_hello;
 use crate::transport::{Addresses, Gate as _, Hello, NetworkEvent, Refusal, Source};
 
 /// How often a handshake checks whether the node has durably recorded the peer's start.
@@ -22,44 +22,48 @@ const RECORD_POLL: Time = 5 * MS;
 const REDIAL_MIN: Time = 50 * MS;
 const REDIAL_MAX: Time = 2 * SECOND;
 /// An end of a connection on which nothing has arrived for this long counts as silent: four or five times the keepalive
-/// interval (`transport::NetworkOptions::speaks_every`).
+/// interval (`transport::NetworkOptions::keepalive_interval`).
 const SILENCE: std::ops::Range<Time> = 2000 * MS..2500 * MS;
 /// How many inbound connections a process keeps from one peer.
 const INBOUND_MAX: usize = 4;
 
 impl World {
     /// How long a packet takes from one machine to another.
-    pub(super) fn way(&mut self, from: MachineId, to: MachineId) -> Time {
+    pub(super) fn draw_latency(&mut self, from: MachineId, to: MachineId) -> Time {
         let (least, most) = self.plan.latency;
-        let delay = self.wires.delay(from, to);
+        let delay = self.network.delay(from, to);
         self.rng.u64(least..=most) + if delay > 0 { self.rng.u64(0..delay) } else { 0 }
     }
 
-    fn process(&mut self, place: Place) -> Option<&mut Process> {
-        self.machines[place.machine].process.as_deref_mut().filter(|process| process.place == place)
+    fn process(&mut self, pid: ProcessId) -> Option<&mut Process> {
+        self.machines[pid.machine].process.as_deref_mut().filter(|process| process.pid == pid)
     }
 
     /// Calls `run` with a process, which is taken out of its machine for the call. Returns `None` if it has ended.
-    pub(super) fn with<T>(&mut self, place: Place, run: impl FnOnce(&mut Self, &mut Process) -> T) -> Option<T> {
-        let process = self.machines[place.machine].process.take_if(|process| process.place == place);
+    pub(super) fn with_process<T>(
+        &mut self,
+        pid: ProcessId,
+        run: impl FnOnce(&mut Self, &mut Process) -> T,
+    ) -> Option<T> {
+        let process = self.machines[pid.machine].process.take_if(|process| process.pid == pid);
         let mut process = process?;
         let result = run(self, &mut process);
-        self.machines[place.machine].process = Some(process);
+        self.machines[pid.machine].process = Some(process);
         Some(result)
     }
 
-    pub(super) fn dial(&mut self, place: Place, peer: NodeId) {
-        let Some(process) = self.process(place) else { return };
+    pub(super) fn dial(&mut self, pid: ProcessId, peer: NodeId) {
+        let Some(process) = self.process(pid) else { return };
         let entry = process.network.peers.entry(peer).or_default();
         if entry.dialled.is_some() {
-            entry.dialling = false;
+            entry.is_dialling = false;
             return;
         }
-        entry.dialling = true;
+        entry.is_dialling = true;
         let hello = Rc::new(process.network.gate.hello(peer));
         let Some(addresses) = process.network.addresses.get(&peer).map(Addresses::all) else {
             // The node no longer dials this peer.
-            process.network.peers.entry(peer).or_default().dialling = false;
+            process.network.peers.entry(peer).or_default().is_dialling = false;
             return;
         };
         // All addresses are tried at nearly the same time. The one at which the peer answers wins.
@@ -68,112 +72,114 @@ impl World {
         let answering = addresses.iter().filter_map(machine_at).collect::<Vec<_>>();
         let is_peer = |machine: &&MachineId| self.machines[**machine].node == peer;
         let target = answering.iter().find(is_peer).or(answering.first()).copied();
-        let there = target.filter(|target| {
-            !self.wires.is_blocked(place.machine, *target) && !self.plan.cannot_dial.contains(&(place.machine, *target))
+        let reachable = target.filter(|target| {
+            !self.network.is_blocked(pid.machine, *target) && !self.plan.cannot_dial.contains(&(pid.machine, *target))
         });
-        match there {
-            Some(target) if !self.wires.is_blocked(target, place.machine) => {
-                let at = self.now + self.way(place.machine, target);
-                self.schedule(at, ScheduledEvent::Hello(place, target, hello));
+        match reachable {
+            Some(target) if !self.network.is_blocked(target, pid.machine) => {
+                let at = self.now + self.draw_latency(pid.machine, target);
+                self.schedule(at, ScheduledEvent::Hello(pid, target, hello));
             }
-            _ => self.redial(place, peer, SECOND),
+            _ => self.redial(pid, peer, SECOND),
         }
     }
 
     /// An attempt to dial has failed, or a connection has ended: schedules the next attempt after a pause.
-    fn redial(&mut self, place: Place, peer: NodeId, took: Time) {
-        let chance = self.rng.f64() / 2.0 + 0.5;
-        let Some(process) = self.process(place) else { return };
+    fn redial(&mut self, pid: ProcessId, peer: NodeId, attempt_duration: Time) {
+        let jitter = self.rng.f64() / 2.0 + 0.5;
+        let Some(process) = self.process(pid) else { return };
         let entry = process.network.peers.entry(peer).or_default();
-        entry.dialling = true;
+        entry.is_dialling = true;
         entry.pause = (2 * entry.pause).clamp(REDIAL_MIN, REDIAL_MAX);
-        let pause = entry.pause as f64 * chance;
-        let at = self.now + took + pause as Time;
-        self.schedule(at, ScheduledEvent::Dial(place, peer));
+        let pause = entry.pause as f64 * jitter;
+        let at = self.now + attempt_duration + pause as Time;
+        self.schedule(at, ScheduledEvent::Dial(pid, peer));
     }
 
-    pub(super) fn hello(&mut self, from: Place, to: MachineId, hello: &Rc<Hello>) {
+    pub(super) fn handle_hello(&mut self, from: ProcessId, to: MachineId, hello: &Rc<Hello>) {
         let peer = hello.to;
         if self.machines[to].faults.hangs_up_until.max(self.machines[from.machine].faults.hangs_up_until) > self.now {
             return self.redial(from, peer, MS);
         }
         let Some(process) = &self.machines[to].process else {
-            if self.plan.notices_ends && !self.machines[to].faults.is_off {
+            if self.plan.detects_process_ends && !self.machines[to].faults.is_off {
                 self.schedule(self.now + MS, ScheduledEvent::NotListening(from, peer, to));
             }
             return self.redial(from, peer, MS);
         };
-        let (id, place, ours) = (process.id, process.place, Rc::new(process.network.gate.hello(hello.from)));
-        let admitted = check(process, &ours, hello);
-        let way = self.way(to, from.machine);
+        let (id, pid, ours) = (process.id, process.pid, Rc::new(process.network.gate.hello(hello.from)));
+        let admitted = check_hello(process, &ours, hello);
+        let latency = self.draw_latency(to, from.machine);
         match admitted {
             Ok(false) => {
                 self.wake_soon(to);
                 self.schedule(self.now + RECORD_POLL, ScheduledEvent::Hello(from, to, Rc::clone(hello)));
             }
             Ok(true) => {
-                let at = self.now + way;
-                let connection = self.wires.connect(self.now, [from, place], [Rc::clone(hello), ours], at);
+                let at = self.now + latency;
+                let connection = self.network.connect(self.now, [from, pid], [Rc::clone(hello), ours], at);
                 self.schedule(at, ScheduledEvent::Welcome(connection));
             }
             Err(refusal) => {
-                self.refused(id, hello.from, &refusal.reason);
+                self.trace_refusal(id, hello.from, &refusal.reason);
                 // The node may have learned that it is no longer a member.
                 self.wake_soon(to);
                 let (code, reason) = (refusal.code, String::new());
                 let refused = NetworkEvent::Refused { peer: 0, by_us: false, dialled: true, code, reason };
-                self.schedule(self.now + way, ScheduledEvent::Arrival(from, Box::new(refused)));
-                self.redial(from, peer, way);
+                self.schedule(self.now + latency, ScheduledEvent::Arrival(from, Box::new(refused)));
+                self.redial(from, peer, latency);
             }
         }
     }
 
-    /// The operating system at `there` reports that no process listens. If no connection to the peer is left, the
-    /// process that was dialled there has ended (`transport::Peers::refused_at`).
-    pub(super) fn not_listening(&mut self, place: Place, peer: NodeId, there: MachineId) {
-        let Some(process) = self.process(place) else { return };
+    /// The operating system at `peer_machine` reports that no process listens. If no connection to the peer is left,
+    /// the process that was dialled there has ended (`transport::Peers::refused_at`).
+    pub(super) fn handle_not_listening(&mut self, pid: ProcessId, peer: NodeId, peer_machine: MachineId) {
+        let Some(process) = self.process(pid) else { return };
         let entry = process.network.peers.entry(peer).or_default();
-        let has_ended = entry.route().is_none() && entry.start.take_if(|(_, at)| *at == Some(there)).is_some();
+        let has_ended = entry.route().is_none() && entry.start.take_if(|(_, at)| *at == Some(peer_machine)).is_some();
         if has_ended {
-            process.network.occurred.push(NetworkEvent::Ended { peer });
-            self.wake_soon(place.machine);
+            process.network.events.push(NetworkEvent::ProcessEnded { peer });
+            self.wake_soon(pid.machine);
         }
     }
 
-    fn refused(&mut self, by: NodeId, whom: NodeId, reason: &str) {
+    fn trace_refusal(&mut self, by: NodeId, peer: NodeId, reason: &str) {
         self.figures.refused += 1;
-        self.trace.note(self.now, &[5, by, whom], || format!("node {by} refuses node {whom}: {reason}"));
+        self.trace.note(self.now, &[5, by, peer], || format!("node {by} refuses node {peer}: {reason}"));
     }
 
-    pub(super) fn welcome(&mut self, id: ConnectionId) {
+    pub(super) fn handle_welcome(&mut self, id: ConnectionId) {
         // If the connection broke during the handshake, `close_local` has already scheduled the next dial.
-        let Some(connection) = self.wires.connections.get(&id).filter(|it| it.open[DIALLER]) else { return };
+        let Some(connection) = self.network.connections.get(&id).filter(|it| it.open[DIALLER]) else { return };
         let (ends, hellos) = (connection.ends, connection.hellos.clone());
         let (dialler, peer) = (ends[DIALLER], hellos[DIALLER].to);
         let is_lost = connection.is_dead || !connection.open[ACCEPTOR];
-        if is_lost || self.wires.is_blocked(ends[ACCEPTOR].machine, dialler.machine) {
+        if is_lost || self.network.is_blocked(ends[ACCEPTOR].machine, dialler.machine) {
             self.hang_up(id, DIALLER);
             return self.redial(dialler, peer, SECOND);
         }
         let Some(process) = self.process(dialler) else { return self.hang_up(id, DIALLER) };
-        let (me, admitted) = (process.id, check(process, &hellos[DIALLER], &hellos[ACCEPTOR]));
+        let (own_id, admitted) = (process.id, check_hello(process, &hellos[DIALLER], &hellos[ACCEPTOR]));
         match admitted {
             Ok(false) => {
                 self.schedule(self.now + RECORD_POLL, ScheduledEvent::Welcome(id));
                 self.wake_soon(dialler.machine);
             }
-            Ok(true) if self.with(dialler, |world, process| world.admit(process, id, DIALLER)) == Some(true) => {
-                let at = self.now + self.way(dialler.machine, ends[ACCEPTOR].machine);
-                if let Some(connection) = self.wires.connections.get_mut(&id) {
+            Ok(true)
+                if self.with_process(dialler, |world, process| world.admit(process, id, DIALLER)) == Some(true) =>
+            {
+                let at = self.now + self.draw_latency(dialler.machine, ends[ACCEPTOR].machine);
+                if let Some(connection) = self.network.connections.get_mut(&id) {
                     connection.streams[DIALLER].last_arrival = at;
                 }
                 self.schedule(at, ScheduledEvent::Confirm(id));
                 self.wake_soon(dialler.machine);
             }
-            // A newer start of the same peer is connected already, or this one is refused.
+            // A newer start of the same peer is connected already, or this node has refused the peer.
             _ => {
                 if let Err(refusal) = admitted {
-                    self.refused(me, peer, &refusal.reason);
+                    self.trace_refusal(own_id, peer, &refusal.reason);
                 }
                 self.wake_soon(dialler.machine);
                 self.hang_up(id, DIALLER);
@@ -184,13 +190,13 @@ impl World {
 
     /// The dialler's confirmation arrives: it has accepted the handshake too. Only now does the acceptor use the
     /// connection.
-    pub(super) fn confirm(&mut self, id: ConnectionId) {
-        let Some(connection) = self.wires.connections.get(&id).filter(|it| it.open[ACCEPTOR]) else { return };
+    pub(super) fn handle_confirm(&mut self, id: ConnectionId) {
+        let Some(connection) = self.network.connections.get(&id).filter(|it| it.open[ACCEPTOR]) else { return };
         let (ends, hello) = (connection.ends, Rc::clone(&connection.hellos[DIALLER]));
         let acceptor = ends[ACCEPTOR];
         let is_lost = connection.is_dead || !connection.open[DIALLER];
-        let is_lost = is_lost || self.wires.is_blocked(ends[DIALLER].machine, acceptor.machine);
-        let admitted = self.with(acceptor, |world, process| {
+        let is_lost = is_lost || self.network.is_blocked(ends[DIALLER].machine, acceptor.machine);
+        let admitted = self.with_process(acceptor, |world, process| {
             !is_lost && process.network.gate.admit(&hello).is_ok() && world.admit(process, id, ACCEPTOR)
         });
         match admitted {
@@ -202,14 +208,14 @@ impl World {
     /// Adds a connection to a process. Returns `false` if a newer start of the peer is already connected
     /// (`transport::Peers::admit`).
     fn admit(&mut self, process: &mut Process, id: ConnectionId, end: usize) -> bool {
-        let Some(connection) = self.wires.connections.get(&id) else { return false };
+        let Some(connection) = self.network.connections.get(&id) else { return false };
         let hello = Rc::clone(&connection.hellos[1 - end]);
         let (peer, boot) = (hello.from, hello.boot);
-        let there = connection.ends[1 - end].machine;
-        let reached = self.address(there);
+        let peer_machine = connection.ends[1 - end].machine;
+        let peer_address = self.address(peer_machine);
         let boot_of = |world: &Self, process: &Process, other: ConnectionId| {
-            let connection = world.wires.connections.get(&other)?;
-            Some(connection.hellos[1 - connection.end_of(process.place)].boot)
+            let connection = world.network.connections.get(&other)?;
+            Some(connection.hellos[1 - connection.end_of(process.pid)].boot)
         };
         let entry = process.network.peers.entry(peer).or_default();
         let mut outdated = Vec::new();
@@ -223,7 +229,7 @@ impl World {
         for other in others {
             match boot_of(self, process, other) {
                 Some(theirs) if theirs > boot => {
-                    self.wires.connections.remove(&id);
+                    self.network.connections.remove(&id);
                     return false;
                 }
                 Some(theirs) if theirs < boot => {
@@ -235,16 +241,16 @@ impl World {
         }
         let entry = process.network.peers.entry(peer).or_default();
         let before = entry.start.filter(|(known, _)| *known == boot).and_then(|(_, at)| at);
-        let earlier = entry.start.replace((boot, if end == DIALLER { Some(there) } else { before }));
-        if self.plan.notices_ends && earlier.is_some_and(|(earlier, _)| earlier < boot) {
-            process.network.occurred.push(NetworkEvent::Ended { peer });
+        let earlier = entry.start.replace((boot, if end == DIALLER { Some(peer_machine) } else { before }));
+        if self.plan.detects_process_ends && earlier.is_some_and(|(earlier, _)| earlier < boot) {
+            process.network.events.push(NetworkEvent::ProcessEnded { peer });
         }
         if end == DIALLER {
             entry.dialled = Some(id);
-            entry.dialling = false;
+            entry.is_dialling = false;
             entry.pause = 0;
             if let Some(addresses) = process.network.addresses.get_mut(&peer) {
-                addresses.learn(Source::Dialled, &reached);
+                addresses.learn(Source::Dialled, &peer_address);
             }
         } else {
             entry.inbound.push(id);
@@ -262,12 +268,12 @@ impl World {
 
     /// A process closes its end of a connection.
     pub(super) fn close_local(&mut self, process: &mut Process, id: ConnectionId) {
-        let Some(connection) = self.wires.connections.get(&id) else { return };
-        let end = connection.end_of(process.place);
+        let Some(connection) = self.network.connections.get(&id) else { return };
+        let end = connection.end_of(process.pid);
         let peer = connection.hellos[1 - end].from;
         let Some(entry) = process.network.peers.get_mut(&peer) else { return };
         // After a connection of a second or more, the node redials at once (`transport::peer::dialer`).
-        let has_lasted = self.plan.notices_ends && self.now >= connection.since + SECOND;
+        let has_lasted = self.plan.detects_process_ends && self.now >= connection.since + SECOND;
         entry.forget(id);
         self.trace.note(self.now, &[7, id], || format!("node {}: connection {id} to node {peer} ends", process.id));
         reroute(process, peer, None);
@@ -275,18 +281,18 @@ impl World {
         // The dialler dials again, even if the connection was still in its handshake.
         if end == DIALLER {
             let pauses = if has_lasted { 0..MS } else { REDIAL_MIN / 2..REDIAL_MIN };
-            let (place, pause) = (process.place, self.rng.u64(pauses));
-            self.schedule(self.now + pause, ScheduledEvent::Dial(place, peer));
+            let (pid, pause) = (process.pid, self.rng.u64(pauses));
+            self.schedule(self.now + pause, ScheduledEvent::Dial(pid, peer));
         }
     }
 
     /// Closes one end of a connection. The other end notices soon, or later if the link is blocked.
     pub(super) fn hang_up(&mut self, id: ConnectionId, end: usize) {
-        let Some(connection) = self.wires.connections.get_mut(&id) else { return };
+        let Some(connection) = self.network.connections.get_mut(&id) else { return };
         connection.open[end] = false;
         let (from, to) = (connection.ends[end].machine, connection.ends[1 - end].machine);
         if !connection.open[1 - end] {
-            self.wires.connections.remove(&id);
+            self.network.connections.remove(&id);
             return;
         }
         if connection.is_dead {
@@ -294,32 +300,36 @@ impl World {
         }
         // The other end notices only after all packets that were already sent have arrived.
         let sent = connection.streams[end].last_arrival;
-        let takes = if self.wires.is_blocked(from, to) { self.rng.u64(SECOND..5 * SECOND) } else { self.way(from, to) };
-        self.schedule(sent.max(self.now + takes), ScheduledEvent::Closed(id, 1 - end));
+        let delay = if self.network.is_blocked(from, to) {
+            self.rng.u64(SECOND..5 * SECOND)
+        } else {
+            self.draw_latency(from, to)
+        };
+        self.schedule(sent.max(self.now + delay), ScheduledEvent::Closed(id, 1 - end));
     }
 
     /// An end of a connection notices that the connection has ended.
-    pub(super) fn close_end(&mut self, id: ConnectionId, end: usize) {
-        let Some(connection) = self.wires.connections.get(&id).filter(|connection| connection.open[end]) else {
+    pub(super) fn handle_closed(&mut self, id: ConnectionId, end: usize) {
+        let Some(connection) = self.network.connections.get(&id).filter(|connection| connection.open[end]) else {
             return;
         };
-        let place = connection.ends[end];
-        if self.with(place, |world, process| world.close_local(process, id)).is_some() {
-            self.wake_soon(place.machine);
+        let pid = connection.ends[end];
+        if self.with_process(pid, |world, process| world.close_local(process, id)).is_some() {
+            self.wake_soon(pid.machine);
         } else {
             self.hang_up(id, end);
         }
     }
 
-    /// An end of a connection may have received nothing for too long. It closes the connection if a link is still
-    /// blocked, the connection is dead, or the other process is still suspended.
-    pub(super) fn silent(&mut self, id: ConnectionId, end: usize) {
-        let Some(connection) = self.wires.connections.get(&id) else { return };
-        let [one, other] = connection.ends.map(|place| place.machine);
-        let stands_still = self.machines[connection.ends[1 - end].machine].faults.paused_until > self.now;
-        let is_blocked = self.wires.is_blocked(one, other) || self.wires.is_blocked(other, one);
-        if (is_blocked || connection.is_dead || stands_still) && !mutants::on(Mutant::KeepSilentConnections) {
-            self.close_end(id, end);
+    /// Checks whether an end of a connection has received nothing for too long. That end closes the connection if a
+    /// link is still blocked, the connection is dead, or the other process is still suspended.
+    pub(super) fn close_if_silent(&mut self, id: ConnectionId, end: usize) {
+        let Some(connection) = self.network.connections.get(&id) else { return };
+        let [one, other] = connection.ends.map(|pid| pid.machine);
+        let is_paused = self.machines[connection.ends[1 - end].machine].faults.paused_until > self.now;
+        let is_blocked = self.network.is_blocked(one, other) || self.network.is_blocked(other, one);
+        if (is_blocked || connection.is_dead || is_paused) && !mutants::on(Mutant::KeepSilentConnections) {
+            self.handle_closed(id, end);
         }
     }
 
@@ -329,27 +339,27 @@ impl World {
             let Some(id) = process.network.peers.get(&peer).and_then(super::network::PeerConnections::route) else {
                 continue;
             };
-            self.send(process.place, id, packet);
+            self.send(process.pid, id, packet);
         }
     }
 
-    fn send(&mut self, place: Place, id: ConnectionId, packet: Packet) {
-        let Some(connection) = self.wires.connections.get(&id) else { return };
-        let end = connection.end_of(place);
-        let way = self.way(place.machine, connection.ends[1 - end].machine);
-        let Some(connection) = self.wires.connections.get_mut(&id) else { return };
+    fn send(&mut self, pid: ProcessId, id: ConnectionId, packet: Packet) {
+        let Some(connection) = self.network.connections.get(&id) else { return };
+        let end = connection.end_of(pid);
+        let latency = self.draw_latency(pid.machine, connection.ends[1 - end].machine);
+        let Some(connection) = self.network.connections.get_mut(&id) else { return };
         let stream = &mut connection.streams[end];
-        stream.last_arrival = stream.last_arrival.max(self.now + way);
+        stream.last_arrival = stream.last_arrival.max(self.now + latency);
         stream.queue.push_back(packet);
         let at = stream.last_arrival;
         self.schedule(at, ScheduledEvent::Deliver(id, end));
     }
 
     pub(super) fn deliver(&mut self, id: ConnectionId, sender: usize) {
-        let Some(connection) = self.wires.connections.get(&id) else { return };
+        let Some(connection) = self.network.connections.get(&id) else { return };
         let (from, to) = (connection.ends[sender].machine, connection.ends[1 - sender]);
-        let blocked = self.wires.is_blocked(from, to.machine);
-        let Some(connection) = self.wires.connections.get_mut(&id) else { return };
+        let blocked = self.network.is_blocked(from, to.machine);
+        let Some(connection) = self.network.connections.get_mut(&id) else { return };
         if blocked {
             connection.streams[sender].stalled += 1;
             return;
@@ -359,28 +369,28 @@ impl World {
             return;
         }
         let (peer, recipient) = (connection.hellos[sender].from, connection.hellos[sender].to);
-        if self.wires.loss_per_mille > 0 && self.rng.u32(0..1000) < self.wires.loss_per_mille {
+        if self.network.loss_per_mille > 0 && self.rng.u32(0..1000) < self.network.loss_per_mille {
             self.figures.lost += 1;
             return;
         }
-        let newest = self.wires.newest.entry((from, to.machine)).or_default();
+        let newest = self.network.newest.entry((from, to.machine)).or_default();
         self.figures.late += u64::from(*newest > id);
         *newest = id.max(*newest);
         self.trace.note(self.now, &[8, id, fingerprint(&packet)], || {
             format!("node {peer} -> node {recipient}: {}", describe(&packet))
         });
         let Some(process) = self.process(to) else { return };
-        // No call waits for this packet: the process handles it in its next round, and is not woken for it.
+        // No call waits for a `Durable` or `Load` packet, so it does not wake the process. The next round handles it.
         let is_for_later = matches!(packet, Packet::Durable(..) | Packet::Load(_));
-        process.network.occurred.push(arrived(peer, packet));
+        process.network.events.push(event_of_packet(peer, packet));
         if !is_for_later {
             self.wake_soon(to.machine);
         }
     }
 
     /// Delivers packets that had arrived at a blocked link, if the link works again.
-    pub(super) fn unstall(&mut self) {
-        for (id, sender) in self.wires.take_stalled() {
+    pub(super) fn deliver_stalled(&mut self) {
+        for (id, sender) in self.network.take_stalled() {
             self.schedule(self.now + MS, ScheduledEvent::Deliver(id, sender));
         }
     }
@@ -388,16 +398,16 @@ impl World {
     /// All connections between two machines stay open but carry nothing any more. New ones work
     /// (`transport::peer::idle`).
     pub(super) fn stall_connections(&mut self, one: MachineId, other: MachineId) {
-        for id in self.wires.between(one, other) {
-            if let Some(connection) = self.wires.connections.get_mut(&id) {
+        for id in self.network.between(one, other) {
+            if let Some(connection) = self.network.connections.get_mut(&id) {
                 connection.is_dead = true;
             }
-            self.fall_silent(id);
+            self.schedule_silence_checks(id);
         }
     }
 
     /// Schedules a check at both ends, after [`SILENCE`], of whether the connection is still silent.
-    pub(super) fn fall_silent(&mut self, id: ConnectionId) {
+    pub(super) fn schedule_silence_checks(&mut self, id: ConnectionId) {
         for end in [DIALLER, ACCEPTOR] {
             let at = self.now + self.rng.u64(SILENCE);
             self.schedule(at, ScheduledEvent::Silent(id, end));
@@ -407,15 +417,15 @@ impl World {
     /// All connections between two machines break. Of the packets on their way some arrive, some are lost, and some are
     /// sent again on the next connection.
     pub(super) fn break_connections(&mut self, one: MachineId, other: MachineId) {
-        for id in self.wires.between(one, other) {
+        for id in self.network.between(one, other) {
             for sender in [DIALLER, ACCEPTOR] {
-                let Some(connection) = self.wires.connections.get_mut(&id) else { continue };
+                let Some(connection) = self.network.connections.get_mut(&id) else { continue };
                 let (from, to) = (connection.ends[sender], connection.ends[1 - sender]);
                 let raft = |packet: &&Packet| matches!(packet, Packet::Raft(..));
-                let again = connection.streams[sender].queue.iter().filter(raft).take(4).cloned().collect::<Vec<_>>();
-                let arrive = if again.is_empty() { 0 } else { self.rng.usize(0..=again.len()) };
-                self.wires.replays.push((from, to, again));
-                for _ in 0..arrive {
+                let resent = connection.streams[sender].queue.iter().filter(raft).take(4).cloned().collect::<Vec<_>>();
+                let delivered_count = if resent.is_empty() { 0 } else { self.rng.usize(0..=resent.len()) };
+                self.network.replays.push((from, to, resent));
+                for _ in 0..delivered_count {
                     self.deliver(id, sender);
                 }
             }
@@ -432,7 +442,7 @@ impl World {
     /// while a proxy in front of it closes each new connection.
     pub(super) fn reset_connections(&mut self, machine: MachineId, hangs_up_for: Time) {
         self.machines[machine].faults.hangs_up_until = self.now + hangs_up_for;
-        for id in (0..self.machines.len()).flat_map(|other| self.wires.between(machine, other)).collect::<Vec<_>>() {
+        for id in (0..self.machines.len()).flat_map(|other| self.network.between(machine, other)).collect::<Vec<_>>() {
             for end in [DIALLER, ACCEPTOR] {
                 let at = self.now + self.rng.u64(0..MS);
                 self.schedule(at, ScheduledEvent::Closed(id, end));
@@ -441,13 +451,13 @@ impl World {
     }
 
     fn replay(&mut self, process: &mut Process, peer: NodeId, id: ConnectionId, end: usize) {
-        let Some(connection) = self.wires.connections.get(&id) else { return };
+        let Some(connection) = self.network.connections.get(&id) else { return };
         let (from, to) = (connection.ends[end], connection.ends[1 - end]);
         let route = process.network.peers.get(&peer).and_then(super::network::PeerConnections::route);
-        let replays = std::mem::take(&mut self.wires.replays);
+        let replays = std::mem::take(&mut self.network.replays);
         for (sender, receiver, packets) in replays {
             if (sender, receiver) != (from, to) {
-                self.wires.replays.push((sender, receiver, packets));
+                self.network.replays.push((sender, receiver, packets));
             } else if route == Some(id) {
                 self.figures.repeated += packets.len() as u64;
                 packets.into_iter().for_each(|packet| self.send(from, id, packet));
@@ -458,10 +468,10 @@ impl World {
 
 /// Checks a peer's hello message. Returns whether this node has durably recorded this start of the peer. Until then,
 /// the node must not answer.
-fn check(process: &Process, ours: &Hello, theirs: &Hello) -> Result<bool, Refusal> {
-    check_ends(ours, theirs)?;
+fn check_hello(process: &Process, ours: &Hello, theirs: &Hello) -> Result<bool, Refusal> {
+    check_peer_hello(ours, theirs)?;
     process.network.gate.admit(theirs)?;
-    Ok(process.node.members.borrow().remembers(theirs.from))
+    Ok(process.node.members.borrow().is_start_durable(theirs.from))
 }
 
 /// Reports to the node if the route to `peer` has changed (`transport::Peers::reroute`). `hello` is the peer's hello
@@ -472,7 +482,7 @@ fn reroute(process: &mut Process, peer: NodeId, hello: Option<Rc<Hello>>) {
     let occurred = match (entry.reported, entry.route()) {
         (reported, route) if reported == route => return,
         (None, Some(_)) => hello.map(|hello| NetworkEvent::Up { peer, hello, connection: 0 }),
-        (Some(_), Some(_)) => Some(NetworkEvent::Routed { peer, connection: 0, lost }),
+        (Some(_), Some(_)) => Some(NetworkEvent::Rerouted { peer, connection: 0, lost }),
         (Some(_), None) => {
             process.network.outbox.retain(|(to, _)| *to != peer);
             Some(NetworkEvent::Down { peer, reason: "it broke".into(), clean: false })
@@ -480,7 +490,7 @@ fn reroute(process: &mut Process, peer: NodeId, hello: Option<Rc<Hello>>) {
         (None, None) => None,
     };
     entry.reported = entry.route();
-    process.network.occurred.extend(occurred);
+    process.network.events.extend(occurred);
 }
 
 fn describe(packet: &Packet) -> String {

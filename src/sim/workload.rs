@@ -1,12 +1,12 @@
 //! The clients on each machine. A client calls its node and waits for the outcome, as a careful user would: it may
-//! repeat a call that was certainly not committed, and never any other.
+//! repeat a call that was certainly not committed, but repeats no other call.
 
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
 
 use super::clock::{Time, MS, SECOND};
-use super::event::{Ended, MachineEvent};
+use super::event::{CallOutcome, MachineEvent};
 use super::network::MachineId;
 use super::objects::{self, encode, kind, Key, ObjectAction, Operation};
 use super::plan::{Plan, Target, LAST_CALLS};
@@ -25,13 +25,13 @@ const GENERATION: Time = 3 * SECOND;
 /// How many objects are in use at the same time.
 const OBJECTS: u64 = 6;
 
-/// The key of a register that no other client uses. The registers of bursts come after it.
-const APART: Key = 3 << 32;
+/// The registers of bursts have keys above this one. No other client uses them.
+const BURST_KEYS_BASE: Key = 3 << 32;
 
 struct WorkloadClient {
     machine: MachineId,
-    waits: bool,
-    again: Option<Operation>,
+    is_waiting: bool,
+    retry: Option<Operation>,
 }
 
 /// Whether a command has an idempotency key, and which of its callers this is.
@@ -53,7 +53,7 @@ struct OpenCall {
 }
 
 /// The first key of the next generation of objects ([`GENERATION`]).
-pub(super) fn fresh_keys(now: Time) -> Key {
+pub(super) fn first_unused_key(now: Time) -> Key {
     (now / GENERATION + 1) * OBJECTS
 }
 
@@ -61,7 +61,7 @@ pub(super) fn fresh_keys(now: Time) -> Key {
 pub(super) struct Workload {
     rng: Rng,
     clients: Vec<WorkloadClient>,
-    open: BTreeMap<Token, OpenCall>,
+    pending: BTreeMap<Token, OpenCall>,
     last: Token,
 }
 
@@ -69,30 +69,30 @@ impl Workload {
     pub fn new(plan: &Plan, rng: &mut Rng) -> Self {
         let clients = (0..plan.machines() * plan.clients).map(|client| WorkloadClient {
             machine: client % plan.machines(),
-            waits: false,
-            again: None,
+            is_waiting: false,
+            retry: None,
         });
-        Self { rng: rng.fork(), clients: clients.collect(), open: BTreeMap::new(), last: 0 }
+        Self { rng: rng.fork(), clients: clients.collect(), pending: BTreeMap::new(), last: 0 }
     }
 
     /// The object that is to be read after a barrier.
     pub fn key_of(&self, call: Token) -> Option<Key> {
-        self.open.get(&call).map(|call| call.operation.key)
+        self.pending.get(&call).map(|call| call.operation.key)
     }
 
     /// How many calls are pending on this machine.
     pub fn open_calls(&self, machine: MachineId) -> usize {
-        self.open.values().filter(|call| call.machine == machine).count()
+        self.pending.values().filter(|call| call.machine == machine).count()
     }
 
     /// Begins a call for a client without a replica: returns its number and its operation.
     pub fn begin(&mut self, now: Time) -> (Token, Operation) {
-        let operation = self.operation(now);
+        let operation = self.draw_operation(now);
         self.last += 1;
         (self.last, operation)
     }
 
-    fn operation(&mut self, now: Time) -> Operation {
+    fn draw_operation(&mut self, now: Time) -> Operation {
         let key = now / GENERATION * OBJECTS + self.rng.u64(0..OBJECTS);
         // Each value shows which call has written it.
         let value = self.last + 1;
@@ -113,7 +113,7 @@ impl Workload {
 /// The time to live of idempotency keys, which is longer than any run.
 const KEY_TTL: Time = 3600 * SECOND;
 
-fn under_key(call: Token, payload: &[u8]) -> Command {
+fn keyed_command(call: Token, payload: &[u8]) -> Command {
     let key = u128::from(call).to_le_bytes();
     Command::of(CommandKind::Keyed, &[&key, KEY_TTL.to_le_bytes().as_slice(), payload].concat())
 }
@@ -127,39 +127,39 @@ impl World {
     }
 
     /// A client makes a call, if its application runs and its node is not closing.
-    pub(super) fn client(&mut self, client: usize) {
+    pub(super) fn run_client(&mut self, client: usize) {
         let machine = self.callers.workload.clients[client].machine;
-        if self.now > LAST_CALLS || self.callers.workload.clients[client].waits {
+        if self.now > LAST_CALLS || self.callers.workload.clients[client].is_waiting {
             return;
         }
         if !self.may_call(machine) {
             return self.schedule(self.now + 100 * MS, ScheduledEvent::Client(client));
         }
-        if let Some(gap) = self.plan.gap(self.now) {
-            let pause = self.callers.workload.rng.u64(0..=2 * self.plan.think);
+        if let Some(gap) = self.plan.idle_period(self.now) {
+            let pause = self.callers.workload.rng.u64(0..=2 * self.plan.think_time);
             return self.schedule(gap.until + pause, ScheduledEvent::Client(client));
         }
-        let operation = self.callers.workload.clients[client].again.take();
-        let operation = operation.unwrap_or_else(|| self.callers.workload.operation(self.now));
+        let operation = self.callers.workload.clients[client].retry.take();
+        let operation = operation.unwrap_or_else(|| self.callers.workload.draw_operation(self.now));
         let timeout = match self.callers.workload.rng.u32(0..10) {
             0 => None,
-            1..=5 if self.plan.troubled_installs => None,
-            1..=5 if self.plan.hasty_reads && operation.action == ObjectAction::Read => {
+            1..=5 if self.plan.has_install_faults => None,
+            1..=5 if self.plan.has_short_read_deadlines && operation.action == ObjectAction::Read => {
                 Some(self.callers.workload.rng.u64(1..200) * MS)
             }
             1 => Some(self.callers.workload.rng.u64(1..100) * MS),
             _ => Some(self.callers.workload.rng.u64(200..8000) * MS),
         };
-        self.callers.workload.clients[client].waits = true;
+        self.callers.workload.clients[client].is_waiting = true;
         self.call(Some(client), machine, operation, timeout);
         self.wake_soon(machine);
     }
 
     /// Whether the application runs, and its node is not closing.
     pub(super) fn may_call(&self, machine: MachineId) -> bool {
-        let at = &self.machines[machine];
-        let runs = at.held_until() <= self.now;
-        at.process.as_ref().is_some_and(|process| runs && !process.node.is_closing())
+        let machine_state = &self.machines[machine];
+        let runs = machine_state.stalled_until() <= self.now;
+        machine_state.process.as_ref().is_some_and(|process| runs && !process.node.is_closing())
     }
 
     /// When a call on this machine ends at the latest: by the machine's own clock, and in virtual time.
@@ -178,7 +178,7 @@ impl World {
         }
         for _ in 0..calls {
             let value = self.callers.workload.last + 1;
-            let operation = Operation { key: APART + 3 * value, action: ObjectAction::Write(value) };
+            let operation = Operation { key: BURST_KEYS_BASE + 3 * value, action: ObjectAction::Write(value) };
             let timeout = self.callers.workload.rng.u64(200..8000) * MS;
             self.call(None, machine, operation, Some(timeout));
         }
@@ -192,43 +192,46 @@ impl World {
         let (deadline_ns, deadline) = self.deadline(machine, timeout);
         self.figures.calls += 1;
         let is_read = operation.action == ObjectAction::Read;
-        let guests = self.guest.as_mut().map(|guest| if is_read { Vec::new() } else { guest.command(self.now) });
+        let guest_command = self.guest.as_mut().map(|guest| if is_read { Vec::new() } else { guest.command(self.now) });
         self.trace.note(self.now, &[10, token, operation.key], || {
             let who = client.map_or("a burst".into(), |client| format!("client {client}"));
-            let what = match &guests {
+            let what = match &guest_command {
                 None => format!("{operation:?}"),
                 Some(_) if is_read => "a barrier".into(),
                 Some(command) => format!("b\"{}\"", command[..command.len().min(SHOWN_MAX)].escape_ascii()),
             };
             format!("{who} on machine {machine}: call {token}, {what}, until {deadline:?}")
         });
-        let of_hundred = self.plan.keyed;
-        let is_keyed = of_hundred > 0 && !is_read && self.callers.workload.rng.u32(0..100) < of_hundred;
+        let keyed_percent = self.plan.keyed_percent;
+        let is_keyed = keyed_percent > 0 && !is_read && self.callers.workload.rng.u32(0..100) < keyed_percent;
         let keyed = if is_keyed { Keyed::First } else { Keyed::No };
-        self.callers.workload.open.insert(token, OpenCall { client, machine, operation, keyed });
+        self.callers.workload.pending.insert(token, OpenCall { client, machine, operation, keyed });
         self.report(machine, &MachineEvent::Called { call: token, operation, deadline });
         let Some(process) = &mut self.machines[machine].process else { return };
         if is_read {
             return process.queues.inbox.requests.push(Request::ReadBarrier { token, deadline_ns });
         }
         let mut payload = encode(token, operation, padding);
-        payload.extend(guests.unwrap_or_default());
-        let command = if keyed == Keyed::No { Command::new(&payload) } else { under_key(token, &payload) };
+        payload.extend(guest_command.unwrap_or_default());
+        let command = if keyed == Keyed::No { Command::new(&payload) } else { keyed_command(token, &payload) };
         process.queues.inbox.proposals.push(Proposal { token, command: command.clone(), deadline_ns });
         if keyed == Keyed::First {
-            self.call_again(operation, command);
+            self.propose_duplicate(operation, command);
         }
     }
 
     /// Another caller proposes the same command through any machine that runs.
-    fn call_again(&mut self, operation: Operation, command: Command) {
+    fn propose_duplicate(&mut self, operation: Operation, command: Command) {
         let machine = self.callers.workload.rng.usize(0..self.machines.len());
         if !self.may_call(machine) {
             return;
         }
         self.callers.workload.last += 1;
         let token = self.callers.workload.last;
-        self.callers.workload.open.insert(token, OpenCall { client: None, machine, operation, keyed: Keyed::Second });
+        self.callers
+            .workload
+            .pending
+            .insert(token, OpenCall { client: None, machine, operation, keyed: Keyed::Second });
         if let Some(process) = &mut self.machines[machine].process {
             process.queues.inbox.proposals.push(Proposal { token, command, deadline_ns: None });
         }
@@ -236,33 +239,33 @@ impl World {
     }
 
     /// A call ends. Its client continues after a pause.
-    pub(super) fn end_call(&mut self, token: Token, how: Ended) {
-        let Some(OpenCall { client, machine, operation, keyed }) = self.callers.workload.open.remove(&token) else {
+    pub(super) fn end_call(&mut self, token: Token, how: CallOutcome) {
+        let Some(OpenCall { client, machine, operation, keyed }) = self.callers.workload.pending.remove(&token) else {
             return;
         };
         let how = match (keyed, how) {
             (Keyed::Second, _) => return,
             // This caller's proposal was not committed, but that of the other one may be.
-            (Keyed::First, Ended::NotCommitted) => Ended::Unknown,
+            (Keyed::First, CallOutcome::NotCommitted) => CallOutcome::Unknown,
             _ => how,
         };
         self.trace.note(self.now, &[11, token], || format!("call {token} ends: {how:?}"));
-        self.figures.answered += u64::from(matches!(how, Ended::Answered { .. }));
+        self.figures.answered += u64::from(matches!(how, CallOutcome::Answered { .. }));
         self.report(machine, &MachineEvent::CallEnded { call: token, how });
         let Some(client) = client else { return };
-        let again = how == Ended::NotCommitted && self.callers.workload.rng.bool();
+        let retry = how == CallOutcome::NotCommitted && self.callers.workload.rng.bool();
         let waiting = &mut self.callers.workload.clients[client];
-        waiting.waits = false;
-        waiting.again = again.then_some(operation);
-        let pause = self.callers.workload.rng.u64(0..=2 * self.plan.think);
+        waiting.is_waiting = false;
+        waiting.retry = retry.then_some(operation);
+        let pause = self.callers.workload.rng.u64(0..=2 * self.plan.think_time);
         self.schedule(self.now + pause, ScheduledEvent::Client(client));
     }
 
     /// A process has ended, and its pending calls with it.
     pub(super) fn lose_calls(&mut self, machine: MachineId) {
-        let of_machine = self.callers.workload.open.iter().filter(|(_, call)| call.machine == machine);
+        let of_machine = self.callers.workload.pending.iter().filter(|(_, call)| call.machine == machine);
         for token in of_machine.map(|(token, _)| *token).collect::<Vec<_>>() {
-            self.end_call(token, Ended::Lost);
+            self.end_call(token, CallOutcome::Lost);
         }
     }
 }

@@ -8,32 +8,32 @@ use std::time::Duration;
 use fastrand::Rng;
 use raft::eraftpb::{ConfState, Message};
 
-use super::agenda::Agenda;
 use super::checkers::{Checkers, Violation};
 use super::clock::{Clock, Time, MS, SECOND};
 use super::disk::Disk;
-use super::event::{Ending, FinalState, MachineEvent, Stopped};
+use super::event::{FinalClusterState, FinalState, MachineEvent, StopReason};
+use super::event_queue::EventQueue;
 use super::groups::GroupClients;
 use super::guest::Guest;
 use super::lockers::LockCalls;
 use super::machine::{address, name, Launch, Machine, PORT};
-use super::members::{has_quorum, Newest};
-use super::network::{ConnectionId, MachineId, Place, Wires, ACCEPTOR, DIALLER};
-use super::operator::{Again, Operator};
-use super::plan::{Fault, Plan, Since, Target, END, HEALED};
+use super::members::{has_quorum, NewestMembers};
+use super::network::{ConnectionId, MachineId, ProcessId, SimulatedNetwork, ACCEPTOR, DIALLER};
+use super::operator::{ChangeRetry, Operator};
+use super::plan::{Fault, Plan, Since, Target, END, HEALED_AT};
 use super::remotes::Remotes;
 use super::trace::Trace;
 use super::transfers::TransferCalls;
 use super::workload::Workload;
-use crate::driver::options::Joins;
+use crate::driver::options::JoinOptions;
 use crate::engine::command::Command;
 use crate::engine::{GroupId, NodeId};
 use crate::node::output::ToClient;
-use crate::node::Moment;
+use crate::node::ClockReading;
 use crate::storage::snapshot::{Head, SnapshotFile};
 use crate::transport::{self, Hello};
 
-/// Something that happens at its scheduled time.
+/// An event that happens at its scheduled time.
 #[derive(Debug)]
 pub(super) enum ScheduledEvent {
     /// A process runs a round.
@@ -41,29 +41,29 @@ pub(super) enum ScheduledEvent {
     /// A process starts.
     Start(MachineId),
     /// A batch was written to the disk.
-    Written(Place),
+    Written(ProcessId),
     /// An application takes a turn.
-    Turn(Place),
+    Turn(ProcessId),
     /// A client may make a call.
     Client(usize),
     /// An application reads `commits()`.
-    Read(Place),
+    Read(ProcessId),
     /// An application renews, releases and requests locks.
-    Locks(Place),
+    Locks(ProcessId),
     /// A client without a replica takes a turn.
     Remote(usize),
     /// An event from the network arrives at a process.
-    Arrival(Place, Box<transport::NetworkEvent>),
+    Arrival(ProcessId, Box<transport::NetworkEvent>),
     /// A node's reply arrives at a client without a replica, on this connection.
     Reply(usize, ConnectionId, Box<ToClient>),
     /// A process dials a peer.
-    Dial(Place, NodeId),
+    Dial(ProcessId, NodeId),
     /// The dialling process's hello message arrives at the machine that it dialled.
-    Hello(Place, MachineId, Rc<Hello>),
+    Hello(ProcessId, MachineId, Rc<Hello>),
     /// The answer to a hello message arrives at the dialling process.
     Welcome(ConnectionId),
     /// A process learns that no process listens on the machine that it dialled.
-    NotListening(Place, NodeId, MachineId),
+    NotListening(ProcessId, NodeId, MachineId),
     /// The dialling process's confirmation arrives at the other one.
     Confirm(ConnectionId),
     /// A packet arrives: the connection, and the end that sent it.
@@ -79,11 +79,11 @@ pub(super) enum ScheduledEvent {
     /// A fault of the plan ends.
     FaultEnds(usize),
     /// The file of a snapshot is complete: its head, and the application's state.
-    Captured(Place, Box<(Head, Vec<u8>)>),
+    Captured(ProcessId, Box<(Head, Vec<u8>)>),
     /// A snapshot arrives at a machine: its sender, and the message that belongs to it.
-    Snapshot(Place, MachineId, Box<Message>, Arc<dyn SnapshotFile>),
+    Snapshot(ProcessId, MachineId, Box<Message>, Arc<dyn SnapshotFile>),
     /// The operator repeats a request.
-    AskAgain(Box<Again>),
+    RetryChange(Box<ChangeRetry>),
     /// The operator recovers the cluster from this machine.
     Recover(MachineId),
     /// A disk is copied for a later fault.
@@ -104,13 +104,13 @@ pub struct RunFigures {
     /// Commands applied in the first group, summed over all machines.
     pub applied: u64,
     /// Commands applied in groups besides the first one.
-    pub of_groups: u64,
+    pub applied_in_groups: u64,
     /// Starts of a process.
     pub starts: u64,
     /// Leaders that were elected.
     pub leaders: u64,
     /// How often a follower detected that its leader's process had ended.
-    pub succeeded: u64,
+    pub leader_ends_detected: u64,
     /// Successful leadership transfers.
     pub transferred: u64,
     /// Successful calls for membership changes.
@@ -118,11 +118,11 @@ pub struct RunFigures {
     /// Nodes that were started with an empty disk, to join.
     pub joined: u64,
     /// Nodes that were started to join by name.
-    pub named: u64,
+    pub joined_by_name: u64,
     /// Clusters that were recovered after they had lost their quorum.
     pub recovered: u64,
     /// Entries that had been applied on any node, and that a recovery lost.
-    pub forgotten: u64,
+    pub lost_in_recovery: u64,
     /// Connections that were refused.
     pub refused: u64,
     /// Snapshots that were taken.
@@ -141,18 +141,18 @@ pub struct RunFigures {
     pub repeated: u64,
     /// Calls of clients without a replica.
     pub remote_calls: u64,
-    /// Calls of such clients to groups besides the first one that were answered.
+    /// Answered calls of clients without a replica to groups besides the first one.
     pub remote_calls_of_groups: u64,
-    /// Commands of such clients, to any group, that were sent more than once and answered.
-    pub second_copies: u64,
-    /// Sessions of such clients that expired while the client still ran.
+    /// Commands of clients without a replica, to any group, that were sent more than once and answered.
+    pub resent_commands: u64,
+    /// Sessions of clients without a replica that expired while the client still ran.
     pub expired: u64,
     /// Histories of objects that were checked.
     pub histories: u64,
     /// Histories that took too long to check.
     pub undecided: u64,
     /// How many runs these figures are the sum of.
-    pub worlds: u64,
+    pub runs: u64,
 }
 
 /// A simulated cluster, and everything around it.
@@ -161,9 +161,9 @@ pub struct World {
     pub(super) now: Time,
     /// The random generator of the simulator itself.
     pub(super) rng: Rng,
-    agenda: Agenda,
+    events: EventQueue,
     pub(super) machines: Vec<Machine>,
-    pub(super) wires: Wires,
+    pub(super) network: SimulatedNetwork,
     pub(super) callers: Callers,
     /// A user's state machine, which applies what the applications apply.
     pub(super) guest: Option<Box<dyn Guest>>,
@@ -172,7 +172,7 @@ pub struct World {
     pub(super) figures: RunFigures,
     /// Some of the applied commands: sender, index, and command.
     pub(super) applied: VecDeque<(NodeId, u64, Command)>,
-    pub(super) forming: Forming,
+    pub(super) formation: FormationProgress,
 }
 
 /// The clients, applications and operator that make calls to the nodes.
@@ -190,8 +190,9 @@ pub(super) struct Callers {
 
 /// How far the founders have come in forming the cluster.
 #[derive(Default)]
-pub(super) struct Forming {
-    /// Whether a founder's disk was wiped before all had formed the cluster. Then the others may wait for it for ever.
+pub(super) struct FormationProgress {
+    /// Whether a founder's disk was wiped before all had formed the cluster. Then the others may wait for that founder
+    /// for ever.
     pub may_never_form: bool,
     /// How many stages of the cluster's formation are durable, counted over all nodes.
     pub stages: u32,
@@ -204,9 +205,9 @@ impl World {
         let mut world = Self {
             plan: plan.clone(),
             now: 0,
-            agenda: Agenda::default(),
+            events: EventQueue::default(),
             machines: Vec::new(),
-            wires: Wires::default(),
+            network: SimulatedNetwork::default(),
             guest: None,
             checkers: Checkers::new(plan),
             trace: Trace::new(record),
@@ -220,14 +221,14 @@ impl World {
                 group_clients: GroupClients::new(plan),
                 operator: Operator::default(),
             },
-            forming: Forming::default(),
+            formation: FormationProgress::default(),
             rng,
         };
         let founders = world.founders();
         for id in 0..plan.nodes {
             let clock = Clock::new(&mut world.rng);
-            let machine = Machine::new(id as NodeId + 1, clock, Disk::new(plan.files));
-            let joins = plan.names.then(|| Joins { name: name(id), identity: None });
+            let machine = Machine::new(id as NodeId + 1, clock, Disk::new(plan.uses_files));
+            let joins = plan.has_names.then(|| JoinOptions { name: name(id), identity: None });
             let launch = Launch { listed: founders.clone(), joins, ..machine.launch };
             world.machines.push(Machine { launch, ..machine });
             let at = world.rng.u64(0..SECOND);
@@ -235,7 +236,7 @@ impl World {
         }
         for _ in 0..plan.spares {
             let clock = Clock::new(&mut world.rng);
-            world.machines.push(Machine { runs: false, ..Machine::new(0, clock, Disk::new(plan.files)) });
+            world.machines.push(Machine { should_run: false, ..Machine::new(0, clock, Disk::new(plan.uses_files)) });
         }
         world.begin_workload();
         world.begin_remotes();
@@ -249,44 +250,44 @@ impl World {
                 world.schedule(copied, ScheduledEvent::Copy(number));
             }
         }
-        world.schedule(HEALED, ScheduledEvent::Heal);
+        world.schedule(HEALED_AT, ScheduledEvent::Heal);
         world
     }
 
     /// Runs the plan until its end, or until a checker finds a violation or the guest ends the run.
     pub fn run(&mut self) -> Result<(), Violation> {
-        while let Some((at, what)) = self.agenda.next() {
+        while let Some((at, event)) = self.events.next() {
             if at > END {
                 break;
             }
             self.now = at;
             self.figures.events += 1;
-            self.happen(what);
+            self.dispatch(event);
             if let Some(violation) = self.checkers.violation() {
                 return Err(violation);
             }
-            if self.guest.as_mut().is_some_and(|guest| !guest.goes_on()) {
+            if self.guest.as_mut().is_some_and(|guest| !guest.should_continue()) {
                 return Ok(());
             }
         }
         self.now = END;
-        let ending = self.ending();
-        self.checkers.end(END, &ending);
-        let judged = self.checkers.judged();
+        let ending = self.final_cluster_state();
+        self.checkers.on_end(END, &ending);
+        let judged = self.checkers.history_counts();
         (self.figures.histories, self.figures.undecided) = (judged.histories, judged.undecided);
         self.checkers.violation().map_or(Ok(()), Err)
     }
 
-    /// Until when a suspended process or a blocked event loop delays `what`.
-    fn delayed_until(&self, what: &ScheduledEvent) -> Time {
+    /// Until when a suspended process or a blocked event loop delays `event`.
+    fn delayed_until(&self, event: &ScheduledEvent) -> Time {
         let paused_until = |machine: MachineId| self.machines[machine].faults.paused_until;
         let end_paused_until = |id, end: usize| {
-            let connection = self.wires.connections.get(id).filter(|connection| connection.open[end]);
+            let connection = self.network.connections.get(id).filter(|connection| connection.open[end]);
             connection.map_or(0, |connection| paused_until(connection.ends[end].machine))
         };
-        match what {
-            ScheduledEvent::Turn(place) | ScheduledEvent::Locks(place) => self.machines[place.machine].held_until(),
-            ScheduledEvent::Written(place) | ScheduledEvent::Dial(place, _) => paused_until(place.machine),
+        match event {
+            ScheduledEvent::Turn(pid) | ScheduledEvent::Locks(pid) => self.machines[pid.machine].stalled_until(),
+            ScheduledEvent::Written(pid) | ScheduledEvent::Dial(pid, _) => paused_until(pid.machine),
             ScheduledEvent::Hello(_, machine, _) => paused_until(*machine),
             ScheduledEvent::Welcome(connection) => end_paused_until(connection, DIALLER),
             ScheduledEvent::Confirm(connection) => end_paused_until(connection, ACCEPTOR),
@@ -294,61 +295,61 @@ impl World {
         }
     }
 
-    fn happen(&mut self, what: ScheduledEvent) {
-        let delayed_until = self.delayed_until(&what);
+    fn dispatch(&mut self, event: ScheduledEvent) {
+        let delayed_until = self.delayed_until(&event);
         if delayed_until > self.now {
-            return self.schedule(delayed_until, what);
+            return self.schedule(delayed_until, event);
         }
-        match what {
+        match event {
             ScheduledEvent::Round(machine) => self.round(machine),
             ScheduledEvent::Start(machine) => self.start(machine),
-            ScheduledEvent::Written(place) => self.written(place),
-            ScheduledEvent::Turn(place) => self.take_turn(place),
-            ScheduledEvent::Client(client) => self.client(client),
-            ScheduledEvent::Read(place) => self.read_commits(place),
-            ScheduledEvent::Locks(place) => self.maintain_locks(place),
-            ScheduledEvent::Remote(remote) => self.remote(remote),
-            ScheduledEvent::Arrival(place, event) => self.occurs(place, *event),
+            ScheduledEvent::Written(pid) => self.handle_written(pid),
+            ScheduledEvent::Turn(pid) => self.take_turn(pid),
+            ScheduledEvent::Client(client) => self.run_client(client),
+            ScheduledEvent::Read(pid) => self.read_commits(pid),
+            ScheduledEvent::Locks(pid) => self.maintain_locks(pid),
+            ScheduledEvent::Remote(remote) => self.run_remote(remote),
+            ScheduledEvent::Arrival(pid, event) => self.deliver_event(pid, *event),
             ScheduledEvent::Reply(remote, connection, reply) => self.reply_arrives(remote, connection, *reply),
-            ScheduledEvent::Dial(place, peer) => self.dial(place, peer),
-            ScheduledEvent::Hello(from, to, hello) => self.hello(from, to, &hello),
-            ScheduledEvent::Welcome(connection) => self.welcome(connection),
-            ScheduledEvent::NotListening(place, peer, there) => self.not_listening(place, peer, there),
-            ScheduledEvent::Confirm(connection) => self.confirm(connection),
+            ScheduledEvent::Dial(pid, peer) => self.dial(pid, peer),
+            ScheduledEvent::Hello(from, to, hello) => self.handle_hello(from, to, &hello),
+            ScheduledEvent::Welcome(connection) => self.handle_welcome(connection),
+            ScheduledEvent::NotListening(pid, peer, there) => self.handle_not_listening(pid, peer, there),
+            ScheduledEvent::Confirm(connection) => self.handle_confirm(connection),
             ScheduledEvent::Deliver(connection, sender) => self.deliver(connection, sender),
-            ScheduledEvent::Closed(connection, end) => self.close_end(connection, end),
-            ScheduledEvent::Silent(connection, end) => self.silent(connection, end),
-            ScheduledEvent::GroupClient(machine) => self.group_client(machine),
+            ScheduledEvent::Closed(connection, end) => self.handle_closed(connection, end),
+            ScheduledEvent::Silent(connection, end) => self.close_if_silent(connection, end),
+            ScheduledEvent::GroupClient(machine) => self.run_group_client(machine),
             ScheduledEvent::Fault(number) => self.begin_fault(number),
             ScheduledEvent::FaultEnds(number) => self.end_fault(number),
-            ScheduledEvent::Captured(place, captured) => self.captured(place, &captured),
+            ScheduledEvent::Captured(pid, captured) => self.finish_snapshot(pid, &captured),
             ScheduledEvent::Snapshot(from, to, message, file) => self.snapshot_arrives(from, to, message, &file),
-            ScheduledEvent::AskAgain(again) => self.ask_again(*again),
+            ScheduledEvent::RetryChange(again) => self.retry_change(*again),
             ScheduledEvent::Recover(machine) => self.recover(machine),
             ScheduledEvent::Copy(number) => self.copy_disk(number),
             ScheduledEvent::Heal => self.heal(),
         }
     }
 
-    /// Schedules something.
-    pub(super) fn schedule(&mut self, at: Time, what: ScheduledEvent) {
-        self.agenda.add(at.max(self.now), what);
+    /// Schedules an event.
+    pub(super) fn schedule(&mut self, at: Time, event: ScheduledEvent) {
+        self.events.add(at.max(self.now), event);
     }
 
     /// A node has stored a stage of the cluster's formation: faults may be scheduled for that moment.
-    pub(super) fn stage_was_stored(&mut self) {
-        self.forming.stages += 1;
+    pub(super) fn handle_stage_stored(&mut self) {
+        self.formation.stages += 1;
         for (number, scheduled) in self.plan.faults.clone().into_iter().enumerate() {
             let at = self.now + scheduled.at;
-            if scheduled.since == Since::Stage(self.forming.stages) && at < HEALED {
+            if scheduled.since == Since::Stage(self.formation.stages) && at < HEALED_AT {
                 self.schedule(at, ScheduledEvent::Fault(number));
             }
         }
     }
 
     /// The time as a process on this machine reads it.
-    pub(super) fn moment(&self, machine: MachineId) -> Moment {
-        Moment { up: Duration::from_nanos(self.now), clock: self.machines[machine].clock.now(self.now) }
+    pub(super) fn moment(&self, machine: MachineId) -> ClockReading {
+        ClockReading { uptime: Duration::from_nanos(self.now), clock: self.machines[machine].clock.now(self.now) }
     }
 
     /// Schedules the next round of a process at `at`, unless there is an earlier one.
@@ -360,7 +361,7 @@ impl World {
         }
     }
 
-    /// Something has arrived for a process: schedules a round soon.
+    /// Schedules a round soon, because the process has new input.
     pub(super) fn wake_soon(&mut self, machine: MachineId) {
         let soon = self.now + self.rng.u64(0..MS / 5);
         self.wake(machine, soon);
@@ -374,7 +375,7 @@ impl World {
 
     /// Passes an event to the checkers.
     pub(super) fn report(&mut self, machine: MachineId, event: &MachineEvent) {
-        self.checkers.see(self.now, machine, event);
+        self.checkers.on_event(self.now, machine, event);
     }
 
     /// The machine that a fault hits if it begins now.
@@ -399,7 +400,7 @@ impl World {
     }
 
     /// A process has ended, and its pending calls with it.
-    pub(super) fn ended(&mut self, machine: MachineId, why: &Stopped) {
+    pub(super) fn report_process_end(&mut self, machine: MachineId, why: &StopReason) {
         let node = self.machines[machine].node;
         self.trace.note(self.now, &[1, machine as u64], || format!("node {node} on machine {machine} ended: {why:?}"));
         self.report(machine, &MachineEvent::Stopped { why });
@@ -412,15 +413,15 @@ impl World {
     /// The groups that lack a running majority. A member that was removed from the cluster counts as running, because
     /// it left its groups before its removal (rule G2). If all voters that the running replicas know have been removed,
     /// the group has moved to other members. Such a group is lost if it moved to a member that does not run.
-    fn lost_groups(&self, newest: &Newest, healthy: &[(MachineId, Option<FinalState>)]) -> BTreeSet<GroupId> {
-        let counts = |id| self.is_healthy(id) || !newest.membership.members.contains_key(&id);
+    fn lost_groups(&self, newest: &NewestMembers, healthy: &[(MachineId, Option<FinalState>)]) -> BTreeSet<GroupId> {
+        let counts_as_running = |id| self.is_healthy(id) || !newest.membership.members.contains_key(&id);
         let applied = |found: &Option<(u64, ConfState)>| found.as_ref().map(|(applied, _)| *applied);
         let mut replicas = BTreeMap::new();
         let mut on_dead_members = BTreeSet::new();
         let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
         for node in processes.map(|process| &process.node) {
             for (group, row) in node.replica.engine.groups().iter() {
-                if row.placement.iter().flat_map(|placement| &placement.leaving).any(|id| !counts(*id)) {
+                if row.placement.iter().flat_map(|placement| &placement.leaving).any(|id| !counts_as_running(*id)) {
                     on_dead_members.insert(group);
                 }
                 let found = node.group(group).map(|it| (it.engine.applied(), it.engine.conf_state()));
@@ -431,17 +432,20 @@ impl World {
             }
         }
         let has_moved = |conf: &ConfState| !conf.voters.iter().any(|id| newest.membership.members.contains_key(id));
-        let lives = |group, conf| has_quorum(conf, counts) && !(has_moved(conf) && on_dead_members.contains(group));
+        let is_alive =
+            |group, conf| has_quorum(conf, counts_as_running) && !(has_moved(conf) && on_dead_members.contains(group));
         let lost =
-            replicas.iter().filter(|(group, found)| !found.as_ref().is_some_and(|(_, conf)| lives(*group, conf)));
+            replicas.iter().filter(|(group, found)| !found.as_ref().is_some_and(|(_, conf)| is_alive(*group, conf)));
         lost.map(|(group, _)| *group).collect()
     }
 
-    fn ending(&self) -> Ending {
+    fn final_cluster_state(&self) -> FinalClusterState {
         let newest = self.newest_members();
         let healthy = (0..self.plan.machines()).filter(|machine| {
-            let at = &self.machines[*machine];
-            at.runs && !at.is_written_off && newest.membership.members.contains_key(&at.node)
+            let machine_state = &self.machines[*machine];
+            machine_state.should_run
+                && !machine_state.is_written_off
+                && newest.membership.members.contains_key(&machine_state.node)
         });
         let healthy = healthy.map(|machine| {
             let process = self.machines[machine].process.as_ref();
@@ -460,25 +464,35 @@ impl World {
             Some((*machine, final_states.collect()))
         });
         let groups = groups.collect();
-        let recovers = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.forming.may_never_form;
-        let (removed_and_runs, without_a_vote) = (self.removed_and_runs(&newest), self.lack_votes(&newest));
+        let recovers = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.formation.may_never_form;
+        let (removed_and_runs, without_a_vote) =
+            (self.removed_but_running(&newest), self.members_awaiting_vote(&newest));
         let replicas = match self.plan.replicas {
             0 => healthy.len(),
             replicas => {
                 let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
-                processes.filter(|process| process.node.replica.engine.votes()).count().min(replicas as usize)
+                processes.filter(|process| process.node.replica.engine.is_voter()).count().min(replicas as usize)
             }
         };
         let lost = self.lost_groups(&newest, &healthy);
-        let in_lost_groups = self.members_in(&lost, &newest);
-        Ending { healthy, recovers, removed_and_runs, without_a_vote, groups, replicas, lost, in_lost_groups }
+        let in_lost_groups = self.members_with_replicas(&lost, &newest);
+        FinalClusterState {
+            healthy,
+            must_recover: recovers,
+            removed_but_running: removed_and_runs,
+            without_a_vote,
+            groups,
+            replicas,
+            lost_groups: lost,
+            in_lost_groups,
+        }
     }
 
     /// The members that have a replica of one of these groups, according to the table of a running node.
-    fn members_in(&self, groups: &BTreeSet<GroupId>, newest: &Newest) -> BTreeSet<NodeId> {
+    fn members_with_replicas(&self, groups: &BTreeSet<GroupId>, newest: &NewestMembers) -> BTreeSet<NodeId> {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let tables = processes.map(|process| process.node.replica.engine.groups());
         let rows = tables.flat_map(|table| groups.iter().filter_map(|group| table.get(*group))).collect::<Vec<_>>();
-        newest.membership.members.keys().copied().filter(|id| rows.iter().any(|row| row.is_on(*id))).collect()
+        newest.membership.members.keys().copied().filter(|id| rows.iter().any(|row| row.has_replica_on(*id))).collect()
     }
 }

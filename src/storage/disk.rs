@@ -14,7 +14,7 @@
 //! | `snapshots/*.snapshot` | complete snapshots. One is in use once a record in the log names it (rule D1) |
 //! | `snapshots/*.part` | incomplete snapshots (`snapshot/file_name.rs`) |
 //!
-//! A node opens the directory with [`open`]. [`view`] reads it without changing it.
+//! A node opens the directory with [`open`]. [`view()`] reads it without changing it.
 //!
 //! # The content of the log
 //!
@@ -23,7 +23,7 @@
 //! Besides the caller's records, each group has three records: its first and last index, the terms of its entries, and
 //! its hard state with the index of the last configuration change. So opening a log reads no entries. The log uses four
 //! groups of its own at the end of the id space: one for the sequence number of the batch, one for the node's records,
-//! and two for the probes of raft-engine's block cache.
+//! and two for the probe entries that clear raft-engine's block cache (defect 8).
 //!
 //! # Defects of raft-engine
 //!
@@ -33,9 +33,9 @@
 //! 2. If it writes again after the disk was full, the directory cannot be opened any more. So `disk/files.rs` refuses
 //!    all writes after the first failure.
 //! 3. It silently cuts the log at the first damage. The guard and the sequence number detect that (`disk/guard.rs`).
-//!    One gap remains: damage to data that was synced after the last update of the guard looks like the torn end of
+//!    One case is missed: damage to data that was synced after the last update of the guard looks like the torn end of
 //!    the log. The guard is updated every 100 ms; on a slow disk, the pause is ten times as long as the last update
-//!    took. A kill loses no data, and neither does power loss if the disk obeys fsync.
+//!    took. A kill loses no data, and neither does power loss if the disk honours fsync.
 //! 4. If a file in the middle is missing, it silently drops all files before it. The files are checked before
 //!    raft-engine opens them, and each group's recovered entries are compared with its bounds.
 //! 5. It accepts entries with a gap, and can then not open the log. `GroupState::apply` refuses them before the write.
@@ -65,7 +65,7 @@ mod records;
 mod reserve;
 mod space;
 mod store;
-mod stored;
+mod stored_entry;
 mod torn_batch;
 mod view;
 mod writer;
@@ -92,7 +92,7 @@ use parking_lot::Mutex;
 use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
 
 pub(super) use self::directory::if_exists;
-pub(crate) use self::directory::{private, DataDirLock};
+pub(crate) use self::directory::{private_dir_builder, DataDirLock};
 use self::directory::{FileQueue, Listing};
 use self::files::LogFiles;
 #[cfg(fuzzing)]
@@ -102,12 +102,12 @@ use self::purge::PurgePlan;
 use self::reader::DiskReader;
 use self::records::Record;
 use self::reserve::Reserve;
-pub(crate) use self::reserve::{free_bytes, is_full, log_bytes_max};
-use self::store::Store;
+pub(crate) use self::reserve::{free_bytes, is_disk_full, log_bytes_max};
+use self::store::LogStore;
 pub use self::view::{view, view_before_start, DirectoryView, GuardView, LogContents};
 use self::writer::DiskWriter;
 use super::snapshot::{self, DiskFolder};
-use super::{GroupState, Opened, StorageError, MAX_GROUP};
+use super::{GroupState, OpenLog, StorageError, MAX_GROUP};
 use crate::ids::GroupId;
 
 /// The group that holds the sequence number of the last batch.
@@ -116,7 +116,7 @@ const SEQUENCE_GROUP: GroupId = GroupId::MAX - 3;
 const NODE_GROUP: GroupId = GroupId::MAX - 4;
 
 /// The directory of the snapshot files, inside the data directory.
-pub(crate) const SNAPSHOTS: &str = "snapshots";
+pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
 
 /// A rewrite queue of at most this size has only headers.
 const EMPTY_REWRITE_BYTES: u64 = 128;
@@ -137,8 +137,8 @@ struct LogOptions {
 /// The size at which a log is purged, if its volume is large enough.
 pub const LOG_BYTES: u64 = 256 << 20;
 
-/// The smallest size of a log file. Smaller files would be more numerous, and the cost of creating one grows with their
-/// number.
+/// The smallest size of a log file. With smaller files the log would have more of them, and creating a file takes
+/// longer the more files there are.
 const FILE_BYTES_MIN: u64 = 1 << 20;
 
 /// The largest reserve.
@@ -179,49 +179,52 @@ impl Default for LogOptions {
 /// [`StorageError::Locked`] if another node uses the directory; [`StorageError::NewerFormat`];
 /// [`StorageError::MissingGuard`], [`StorageError::LostTail`] and [`StorageError::Damaged`] if data is missing or
 /// damaged. The log's files are then unchanged.
-pub fn open(dir: &Path) -> Result<Opened, StorageError> {
+pub fn open(dir: &Path) -> Result<OpenLog, StorageError> {
     open_sized(dir, LOG_BYTES)
 }
 
-/// As [`open`], for a log that is purged at a size of about `log_bytes`, or of its share of the volume if that is less.
+/// As [`open`], for a log that is purged at a size of about `log_bytes`, or at `log_bytes_max(dir)` if that is less.
 /// An existing log may have files of other sizes.
 ///
 /// # Errors
 ///
 /// As [`open`].
-pub fn open_sized(dir: &Path, log_bytes: u64) -> Result<Opened, StorageError> {
-    opened(dir, open_with(dir, LogOptions::sized(log_bytes.min(log_bytes_max(dir))))?)
+pub fn open_sized(dir: &Path, log_bytes: u64) -> Result<OpenLog, StorageError> {
+    into_open_log(dir, open_with(dir, LogOptions::sized(log_bytes.min(log_bytes_max(dir))))?)
 }
 
 /// The free space that a node needs on the volume of `path` to start and to take a small snapshot.
-pub(crate) fn needed_bytes(path: &Path) -> u64 {
+pub(crate) fn free_bytes_needed_to_start(path: &Path) -> u64 {
     LogOptions::sized(LOG_BYTES.min(log_bytes_max(path))).reserve_bytes
 }
 
-/// Opens a log for the simulator, which decides what a power loss leaves of it. Every call of
+/// Opens a log for the simulator, which decides which writes survive a power loss. Every call of
 /// [`LogWriter::maintain`](super::LogWriter::maintain) updates the guard, so that runs do not depend on the real clock.
 #[cfg(feature = "mutants")]
-pub(crate) fn open_simulated(dir: &Path, file_bytes: u64) -> Result<(Opened, power::Power), StorageError> {
+pub(crate) fn open_simulated(dir: &Path, file_bytes: u64) -> Result<(OpenLog, power::Power), StorageError> {
     let options =
         LogOptions { file_bytes, guard_period: Duration::ZERO, guard_pause_factor: 0, ..LogOptions::default() };
     let parts = open_with(dir, options)?;
     let power = parts.0.store.files.power();
-    Ok((opened(dir, parts)?, power))
+    Ok((into_open_log(dir, parts)?, power))
 }
 
-fn opened(dir: &Path, (writer, reader, found): (DiskWriter, DiskReader, Recovered)) -> Result<Opened, StorageError> {
+fn into_open_log(
+    dir: &Path,
+    (writer, reader, recovered): (DiskWriter, DiskReader, Recovered),
+) -> Result<OpenLog, StorageError> {
     let lock = writer.store.lock.clone();
-    Ok(Opened {
+    Ok(OpenLog {
         writer: Box::new(writer),
         reader: Arc::new(reader),
-        groups: found.groups,
-        node_records: found.node_records,
-        snapshots: Arc::new(snapshot::Store::new(DiskFolder::new(&dir.join(SNAPSHOTS), lock))),
+        groups: recovered.groups,
+        node_records: recovered.node_records,
+        snapshots: Arc::new(snapshot::FolderStore::new(DiskFolder::new(&dir.join(SNAPSHOTS_DIR), lock))),
     })
 }
 
 fn open_with(dir: &Path, options: LogOptions) -> Result<(DiskWriter, DiskReader, Recovered), StorageError> {
-    let log = dir.join("log");
+    let log_dir = dir.join("log");
     directory::create(dir, fs::DirBuilder::new())?;
     let lock = Arc::new(directory::lock(dir)?);
     let reserve = (options.reserve_bytes > 0).then(|| Reserve::new(dir, options.reserve_bytes));
@@ -232,54 +235,55 @@ fn open_with(dir: &Path, options: LogOptions) -> Result<(DiskWriter, DiskReader,
         }
     }
     let format = directory::read_format(&dir.join("FORMAT"))?;
-    let listing = Listing::read(&log)?;
+    let listing = Listing::read(&log_dir)?;
     for file in page_cache::unsynced_files(dir, &listing) {
         page_cache::sync_and_drop(&file)?;
     }
-    let guard = open_guard(&dir.join("guard"), format.is_some(), &listing)?;
+    let guard_file = open_guard(&dir.join("guard"), format.is_some(), &listing)?;
     if format.is_none() {
         if !listing.is_empty() {
             return Err(StorageError::damaged(dir.join("FORMAT"), "it is missing beside a log"));
         }
         directory::write_format(&dir.join("FORMAT"), directory::FORMAT)?;
     }
-    let known = guard.get();
-    check_files(&log, &listing, known)?;
-    // Data directories of the first builds have no directory for snapshots.
-    directory::create(&dir.join(SNAPSHOTS), private())?;
-    directory::create(&log, private())?;
+    let guard = guard_file.get();
+    check_files(&log_dir, &listing, guard)?;
+    // Data directories that early builds have written have no directory for snapshots.
+    directory::create(&dir.join(SNAPSHOTS_DIR), private_dir_builder())?;
+    directory::create(&log_dir, private_dir_builder())?;
 
-    remove_engine_lock(&log)?;
-    let files = LogFiles::new(Arc::new(Mutex::new(guard)), reserve);
-    cut_torn_batches(&log, &listing, &files)?;
-    let engine = open_engine(&log, &log, &files, options)?;
-    let store = Store::new(engine, Some(lock), files, &log);
-    let sequence = check_tail(&store, &listing, known)?;
-    for cut in store.files.cuts() {
+    remove_engine_lock(&log_dir)?;
+    let files = LogFiles::new(Arc::new(Mutex::new(guard_file)), reserve);
+    cut_torn_batches(&log_dir, &listing, &files)?;
+    let engine = open_engine(&log_dir, &log_dir, &files, options)?;
+    let store = LogStore::new(engine, Some(lock), files, &log_dir);
+    let sequence = check_tail(&store, &listing, guard)?;
+    for cut in store.files.deferred_cuts() {
         tracing::info!(file = %cut.path.display(), bytes = cut.bytes, "cut off the incomplete end of the log");
     }
-    let found = read_records(&store, sequence)?;
+    let recovered = read_records(&store, sequence)?;
 
     // The log is complete. Only now may its files be changed.
     store.files.apply_deferred()?;
-    directory::sync(&log)?;
-    let rewritten = known.rewrite_bytes > EMPTY_REWRITE_BYTES;
+    directory::sync(&log_dir)?;
+    let has_rewritten_data = guard.rewrite_bytes > EMPTY_REWRITE_BYTES;
     let span = store.files.span(FileQueue::Append);
-    let plan = PurgePlan::new(options.purge_threshold_bytes, span, rewritten, &found.groups);
+    let plan = PurgePlan::new(options.purge_threshold_bytes, span, has_rewritten_data, &recovered.groups);
     let store = Arc::new(store);
-    let mut writer = DiskWriter::new(store.clone(), &found, options, plan);
+    let mut writer = DiskWriter::new(store.clone(), &recovered, options, plan);
     writer.start()?;
-    Ok((writer, DiskReader(store), found))
+    Ok((writer, DiskReader(store), recovered))
 }
 
 /// Removes raft-engine's lock file: a child process of a killed node may still hold that lock. The data directory's
 /// lock, which this process holds, is sufficient.
-fn remove_engine_lock(log: &Path) -> Result<(), StorageError> {
-    let path = log.join("LOCK");
+fn remove_engine_lock(log_dir: &Path) -> Result<(), StorageError> {
+    let path = log_dir.join("LOCK");
     directory::if_exists(fs::remove_file(&path)).map(drop).map_err(|error| StorageError::io(path, "remove", error))
 }
 
-/// The guard is created before the first file of the log. So if a log has no guard, the guard was lost.
+/// Opens the guard file, or creates it in a new directory. The guard is created before the first file of the log, so if
+/// a log has no guard, the guard was lost.
 fn open_guard(path: &Path, has_format: bool, listing: &Listing) -> Result<GuardFile, StorageError> {
     match GuardFile::open(path)? {
         Some(guard) => Ok(guard),
@@ -289,24 +293,24 @@ fn open_guard(path: &Path, has_format: bool, listing: &Listing) -> Result<GuardF
 }
 
 /// Checks the log's files before raft-engine opens them.
-fn check_files(log: &Path, listing: &Listing, known: Guard) -> Result<(), StorageError> {
-    for (queue, first) in [(FileQueue::Append, known.append_first), (FileQueue::Rewrite, known.rewrite_first)] {
-        listing.check_complete(log, queue, first)?;
-        listing.check_headers(log, queue)?;
+fn check_files(log_dir: &Path, listing: &Listing, guard: Guard) -> Result<(), StorageError> {
+    for (queue, first) in [(FileQueue::Append, guard.append_first), (FileQueue::Rewrite, guard.rewrite_first)] {
+        listing.check_complete(log_dir, queue, first)?;
+        listing.check_headers(log_dir, queue)?;
     }
-    if listing.append.is_empty() && known.sequence > 0 {
-        return Err(StorageError::LostTail { file: log.to_path_buf(), expected: known.sequence, found: 0 });
+    if listing.append.is_empty() && guard.sequence > 0 {
+        return Err(StorageError::LostTail { file: log_dir.to_path_buf(), expected: guard.sequence, found: 0 });
     }
     Ok(())
 }
 
 /// Cuts torn batches off the newest file of each queue. Only that file can hold data that was not synced.
-fn cut_torn_batches(log: &Path, listing: &Listing, files: &LogFiles) -> Result<(), StorageError> {
+fn cut_torn_batches(log_dir: &Path, listing: &Listing, files: &LogFiles) -> Result<(), StorageError> {
     for queue in [FileQueue::Append, FileQueue::Rewrite] {
-        let Some(&number) = listing.of(queue).last() else { continue };
-        let path = log.join(directory::file_name(queue, number));
+        let Some(&number) = listing.files_of(queue).last() else { continue };
+        let path = log_dir.join(directory::file_name(queue, number));
         let Some(header) = directory::header_len(&directory::read_header(&path)?) else { continue };
-        let torn = torn_batch::first_torn(&path, header as u64);
+        let torn = torn_batch::find_first_torn(&path, header as u64);
         if let Some(bytes) = torn.map_err(|error| StorageError::io(&path, "read", error))? {
             files.cut_before_opening(queue, number, bytes);
         }
@@ -317,16 +321,16 @@ fn cut_torn_batches(log: &Path, listing: &Listing, files: &LogFiles) -> Result<(
 /// Opens raft-engine in `dir`. That is the log's directory, or a temporary one if the log is opened read-only.
 fn open_engine(
     dir: &Path,
-    log: &Path,
+    log_dir: &Path,
     files: &LogFiles,
     options: LogOptions,
 ) -> Result<Engine<LogFiles>, StorageError> {
     let dir = dir.to_str().ok_or_else(|| {
-        StorageError::io(log, "use", std::io::Error::new(std::io::ErrorKind::InvalidInput, "its name is not UTF-8"))
+        StorageError::io(log_dir, "use", std::io::Error::new(std::io::ErrorKind::InvalidInput, "its name is not UTF-8"))
     })?;
     let config = Config {
         dir: dir.to_owned(),
-        // The strict mode refuses every log after a kill, because files are allocated in advance.
+        // raft-engine's strict mode would refuse every log after a kill, because preallocated files end with zeros.
         recovery_mode: RecoveryMode::TolerateTailCorruption,
         recovery_threads: 1,
         recovery_read_block_size: ReadableSize::kb(64),
@@ -342,8 +346,8 @@ fn open_engine(
     store::catch_panic(|| Engine::open_with_file_system(config, Arc::new(files.clone()))).map_err(|error| {
         files.drop_deferred();
         files.take_failure().unwrap_or_else(|| match error {
-            raft_engine::Error::Io(error) => StorageError::io(log, "open", error),
-            error => StorageError::damaged(log, error.to_string()),
+            raft_engine::Error::Io(error) => StorageError::io(log_dir, "open", error),
+            error => StorageError::damaged(log_dir, error.to_string()),
         })
     })
 }
@@ -356,43 +360,43 @@ struct Recovered {
 }
 
 /// Compares the recovered data with the guard (rule D3). Returns the sequence number of the last batch.
-fn check_tail(store: &Store, listing: &Listing, known: Guard) -> Result<u64, StorageError> {
-    let cuts = store.files.cuts();
+fn check_tail(store: &LogStore, listing: &Listing, guard: Guard) -> Result<u64, StorageError> {
+    let cuts = store.files.deferred_cuts();
     for cut in &cuts {
         // Only the newest file can have a torn end: the others were synced when the next one was created.
-        if listing.of(cut.queue).last() != Some(&cut.number) {
+        if listing.files_of(cut.queue).last() != Some(&cut.number) {
             let detail = format!("it was complete, and can be read only up to byte {}", cut.bytes);
             return Err(StorageError::damaged(&cut.path, detail));
         }
     }
-    let place = &store.log;
+    let log_dir = &store.log_dir;
     let sequence = read_sequence(store)?;
-    if sequence < known.sequence {
-        let newest = listing.append.last().map(|number| place.join(directory::file_name(FileQueue::Append, *number)));
+    if sequence < guard.sequence {
+        let newest = listing.append.last().map(|number| log_dir.join(directory::file_name(FileQueue::Append, *number)));
         let file = cuts.iter().find(|cut| cut.queue == FileQueue::Append).map(|cut| cut.path.clone());
-        let file = file.or(newest).unwrap_or_else(|| place.clone());
-        return Err(StorageError::LostTail { file, expected: known.sequence, found: sequence });
+        let file = file.or(newest).unwrap_or_else(|| log_dir.clone());
+        return Err(StorageError::LostTail { file, expected: guard.sequence, found: sequence });
     }
-    let rewritten = store.files.written(FileQueue::Rewrite, known.rewrite_last);
-    if known.rewrite_last >= known.rewrite_first && rewritten < known.rewrite_bytes {
-        let detail = format!("{} bytes of it were durable, and only {rewritten} can be read", known.rewrite_bytes);
+    let rewrite_bytes = store.files.written_bytes(FileQueue::Rewrite, guard.rewrite_last);
+    if guard.rewrite_last >= guard.rewrite_first && rewrite_bytes < guard.rewrite_bytes {
+        let detail = format!("{} bytes of it were durable, and only {rewrite_bytes} can be read", guard.rewrite_bytes);
         return Err(StorageError::damaged(
-            place.join(directory::file_name(FileQueue::Rewrite, known.rewrite_last)),
+            log_dir.join(directory::file_name(FileQueue::Rewrite, guard.rewrite_last)),
             detail,
         ));
     }
     Ok(sequence)
 }
 
-fn read_sequence(store: &Store) -> Result<u64, StorageError> {
+fn read_sequence(store: &LogStore) -> Result<u64, StorageError> {
     match store.peek(|engine| engine.get(SEQUENCE_GROUP, records::SEQUENCE)) {
-        Some(record) => records::read_number(&store.log, SEQUENCE_GROUP, &record),
+        Some(record) => records::read_number(&store.log_dir, SEQUENCE_GROUP, &record),
         None => Ok(0),
     }
 }
 
 /// Reads the records of the groups and of the node, and checks that each group's entries are complete.
-fn read_records(store: &Store, sequence: u64) -> Result<Recovered, StorageError> {
+fn read_records(store: &LogStore, sequence: u64) -> Result<Recovered, StorageError> {
     let mut groups = BTreeMap::new();
     for group in store.peek(Engine::raft_groups) {
         if group <= MAX_GROUP {
@@ -400,31 +404,31 @@ fn read_records(store: &Store, sequence: u64) -> Result<Recovered, StorageError>
         }
     }
     let mut node_records = BTreeMap::new();
-    for (key, record) in scan(store, NODE_GROUP)? {
-        let value = records::unseal(&store.log, NODE_GROUP, &record)?;
+    for (key, record) in scan_records(store, NODE_GROUP)? {
+        let value = records::unseal(&store.log_dir, NODE_GROUP, &record)?;
         node_records.insert(key.get(1..).unwrap_or_default().to_vec(), value.to_vec());
     }
     Ok(Recovered { groups, node_records, sequence })
 }
 
-fn read_group(store: &Store, group: GroupId) -> Result<GroupState, StorageError> {
-    let state = records::read_group(&store.log, group, &scan(store, group)?)?;
+fn read_group(store: &LogStore, group: GroupId) -> Result<GroupState, StorageError> {
+    let state = records::read_group(&store.log_dir, group, &scan_records(store, group)?)?;
     let (truncated, last) = (state.truncated.0, state.last_index);
     let span = store.peek(|engine| engine.first_index(group).zip(engine.last_index(group)));
     // Truncated entries can reappear if a purge has deleted the file with raft-engine's record of the truncation.
-    let whole = match span.filter(|(_, found)| *found > truncated) {
+    let is_complete = match span.filter(|(_, found)| *found > truncated) {
         Some((first, found)) => first <= truncated.saturating_add(1) && found == last,
         None => last == truncated,
     };
-    if !whole {
+    if !is_complete {
         let found = span.map_or("none".to_owned(), |(first, last)| format!("{first} to {last}"));
         let detail = format!("group {group} has entries {} to {last}, but the files hold {found}", truncated + 1);
-        return Err(StorageError::damaged(&store.log, detail));
+        return Err(StorageError::damaged(&store.log_dir, detail));
     }
     Ok(state)
 }
 
-fn scan(store: &Store, group: GroupId) -> Result<Vec<Record>, StorageError> {
+fn scan_records(store: &LogStore, group: GroupId) -> Result<Vec<Record>, StorageError> {
     let mut found = Vec::new();
     store
         .peek(|engine| {
@@ -436,5 +440,5 @@ fn scan(store: &Store, group: GroupId) -> Result<Vec<Record>, StorageError> {
                 .map_err(|error| error.to_string())
                 .err()
         })
-        .map_or(Ok(found), |error| Err(StorageError::damaged(&store.log, error)))
+        .map_or(Ok(found), |error| Err(StorageError::damaged(&store.log_dir, error)))
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::holders::{Holders, WORKERS};
+use crate::holders::{Holders, MULTIPLE_WORKERS_ADVICE};
 use crate::ids::GroupId;
 
 /// An error of the log or of a snapshot file.
@@ -63,7 +63,7 @@ pub enum StorageError {
     /// Another node has the data directory open.
     #[error(
         "the data directory {} is used by another node{}: give each node a directory of its own, or end that process \
-         first, even if its node has stopped after a disk error; {WORKERS}", path.display(), named(by)
+         first, even if its node has stopped after a disk error; {MULTIPLE_WORKERS_ADVICE}", path.display(), holders_suffix(by)
     )]
     Locked {
         /// The data directory.
@@ -94,7 +94,7 @@ pub enum StorageError {
         /// The last batch that was recovered.
         found: u64,
     },
-    /// The file or directory is not as a node has written it.
+    /// The file or directory is corrupt or incomplete.
     #[error(
         "{} is damaged: {detail}; restore it, or remove this node from the cluster and let a new one take its place",
         path.display()
@@ -235,13 +235,13 @@ pub enum StorageError {
     },
 }
 
-/// The free space in MiB with which a node can start on the volume of this file, and then free more by itself.
+/// The free space in MiB that a node needs to start on the volume of this file. The node can then free more by itself.
 fn needed_mib(path: &Path) -> u64 {
-    super::disk::needed_bytes(path).div_ceil(1 << 20)
+    super::disk::free_bytes_needed_to_start(path).div_ceil(1 << 20)
 }
 
 /// The processes in brackets, as a suffix of a sentence; empty if they are unknown.
-fn named(holders: &Holders) -> String {
+fn holders_suffix(holders: &Holders) -> String {
     if holders.is_empty() {
         String::new()
     } else {
@@ -261,7 +261,7 @@ impl StorageError {
     /// Adds the file and the operation to an error of the operating system.
     pub(crate) fn io(path: impl AsRef<Path>, operation: &'static str, source: io::Error) -> Self {
         let path = path.as_ref().to_path_buf();
-        if super::disk::is_full(&source) {
+        if super::disk::is_disk_full(&source) {
             Self::DiskFull { path, operation, source }
         } else {
             Self::Io { path, operation, source }
@@ -269,7 +269,7 @@ impl StorageError {
     }
 
     /// As [`Self::io`], for an error that concerns only one snapshot file.
-    pub(super) fn snapshot(path: impl AsRef<Path>, operation: &'static str, source: io::Error) -> Self {
+    pub(super) fn snapshot_io(path: impl AsRef<Path>, operation: &'static str, source: io::Error) -> Self {
         match Self::io(path, operation, source) {
             Self::DiskFull { path, operation, source } => Self::SnapshotDiskFull { path, operation, source },
             Self::Io { path, operation, source } => Self::SnapshotFailed { path, operation, source },
@@ -278,7 +278,7 @@ impl StorageError {
     }
 
     /// Creates a [`Self::NewerFormat`].
-    pub(super) fn newer(path: &Path, found: impl Into<u64>, supported: impl Into<u64>) -> Self {
+    pub(super) fn newer_format(path: &Path, found: impl Into<u64>, supported: impl Into<u64>) -> Self {
         Self::NewerFormat { path: path.to_path_buf(), found: found.into(), supported: supported.into() }
     }
 

@@ -10,34 +10,34 @@ use prost::Message;
 use raft::eraftpb::Entry;
 
 use super::state::LogChange;
-use super::{snapshot, GroupState, LogFigures, LogReader, LogWriter, Opened, StorageError, WriteBatch};
+use super::{snapshot, GroupState, LogReader, LogStats, LogWriter, OpenLog, StorageError, WriteBatch};
 use crate::ids::GroupId;
 
 /// Opens an empty log in memory.
-pub fn open() -> Opened {
+pub fn open() -> OpenLog {
     let groups = Arc::new(RwLock::new(BTreeMap::new()));
-    Opened {
-        writer: Box::new(MemoryWriter { groups: groups.clone(), stopped: None, figures: LogFigures::default() }),
+    OpenLog {
+        writer: Box::new(MemoryWriter { groups: groups.clone(), failure: None, figures: LogStats::default() }),
         reader: Arc::new(MemoryReader { groups }),
         groups: BTreeMap::new(),
         node_records: BTreeMap::new(),
-        snapshots: Arc::new(snapshot::Store::new(snapshot::MemoryFolder::default())),
+        snapshots: Arc::new(snapshot::FolderStore::new(snapshot::MemoryFolder::default())),
     }
 }
 
 #[derive(Clone, Default)]
-struct Group {
+struct GroupLog {
     state: GroupState,
     entries: VecDeque<Entry>,
     bytes: u64,
 }
 
-type GroupLogs = Arc<RwLock<BTreeMap<GroupId, Group>>>;
+type GroupLogs = Arc<RwLock<BTreeMap<GroupId, GroupLog>>>;
 
 struct MemoryWriter {
     groups: GroupLogs,
-    stopped: Option<String>,
-    figures: LogFigures,
+    failure: Option<String>,
+    figures: LogStats,
 }
 
 struct MemoryReader {
@@ -46,12 +46,12 @@ struct MemoryReader {
 
 impl LogWriter for MemoryWriter {
     fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
-        if let Some(reason) = &self.stopped {
+        if let Some(reason) = &self.failure {
             return Err(StorageError::Failed { reason: reason.clone() });
         }
         let sync = batch.sync;
         if let Err(error) = self.apply(batch) {
-            self.stopped = Some(error.to_string());
+            self.failure = Some(error.to_string());
             return Err(error);
         }
         if sync {
@@ -61,7 +61,7 @@ impl LogWriter for MemoryWriter {
     }
 
     fn maintain(&mut self) -> Result<Option<Duration>, StorageError> {
-        match &self.stopped {
+        match &self.failure {
             Some(reason) => Err(StorageError::Failed { reason: reason.clone() }),
             None => Ok(None),
         }
@@ -69,7 +69,7 @@ impl LogWriter for MemoryWriter {
 
     fn abandon(self: Box<Self>) {}
 
-    fn figures(&self) -> LogFigures {
+    fn stats(&self) -> LogStats {
         self.figures
     }
 }
@@ -98,7 +98,7 @@ impl MemoryWriter {
         for (write, change) in batch.groups.into_iter().zip(changes) {
             let group = groups.entry(write.group).or_default();
             let bytes_before = group.bytes;
-            if change.reset {
+            if change.is_reset {
                 group.entries.clear();
                 group.bytes = 0;
             }
@@ -132,7 +132,7 @@ impl LogReader for MemoryReader {
             return Ok(Vec::new());
         }
         let groups = self.groups.read();
-        let empty = Group::default();
+        let empty = GroupLog::default();
         let log = groups.get(&group).unwrap_or(&empty);
         let first = log.state.truncated.0.saturating_add(1);
         let last = log.state.last_index;

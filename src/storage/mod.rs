@@ -57,7 +57,7 @@ pub struct GroupWrite {
 pub struct WriteBatch {
     /// The parts of the groups.
     pub groups: Vec<GroupWrite>,
-    /// Records of the node itself: its identity, its boot number, and how far its cluster is formed.
+    /// Records of the node itself: its identity, its boot number, and the stage of its cluster's formation.
     pub node_records: Vec<(Vec<u8>, Vec<u8>)>,
     /// Whether the batch must be durable before [`LogWriter::write`] returns. Otherwise a power loss may remove it,
     /// together with all later batches.
@@ -73,9 +73,9 @@ pub struct TermRun {
     pub term: u64,
 }
 
-/// Returns an upper bound for the index of the last configuration change in a log to which `appended` was added.
-/// `before` is the bound of the log without these entries.
-pub fn last_change(before: u64, appended: &[Entry]) -> u64 {
+/// Returns an upper bound for the index of the log's last configuration change after `appended` was added. `before` is
+/// the same bound before the append.
+pub fn last_conf_change_bound(before: u64, appended: &[Entry]) -> u64 {
     let Some(first) = appended.first() else { return before };
     let is_change = |entry: &&Entry| entry.entry_type != EntryType::EntryNormal as i32;
     let newest = appended.iter().rev().find(is_change).map(|entry| entry.index);
@@ -93,8 +93,9 @@ pub struct GroupState {
     pub last_index: u64,
     /// The terms of all entries in the log, ascending.
     pub terms: Vec<TermRun>,
-    /// No entry after this index is a configuration change ([`last_change`]). So the log need not be searched for one.
-    pub last_change: u64,
+    /// No entry after this index is a configuration change ([`last_conf_change_bound`]). So the log need not be
+    /// searched for one.
+    pub last_conf_change: u64,
     /// Other records of the group.
     pub records: BTreeMap<Vec<u8>, Vec<u8>>,
 }
@@ -110,11 +111,11 @@ pub trait LogWriter: Send {
     fn maintain(&mut self) -> Result<Option<Duration>, StorageError>;
 
     /// Drops the writer without a final write, so that the files stay as a kill leaves them. Used if the node stops
-    /// because of a fault, since its earlier writes may be the cause.
+    /// because of a fault: the node's earlier writes may have caused the fault.
     fn abandon(self: Box<Self>);
 
-    /// Returns the log's figures for the node's status.
-    fn figures(&self) -> LogFigures;
+    /// Returns the log's statistics for the node's status.
+    fn stats(&self) -> LogStats;
 }
 
 /// Reads the log. Shared between threads.
@@ -125,7 +126,7 @@ pub trait LogReader: Send + Sync {
 
 /// Counters and durations of the log.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct LogFigures {
+pub struct LogStats {
     /// Synced writes since the start.
     pub fsyncs: u64,
     /// Duration of the last synced write.
@@ -141,18 +142,18 @@ pub struct LogFigures {
     pub durable_batch: u64,
     /// How many times the log has requested a compaction: because free disk space was low, or because a large group
     /// kept old files from being deleted. The node compacts the log each time this grows.
-    pub shortages: u64,
+    pub compaction_requests: u64,
     /// Free bytes on the disk at the last check.
     pub free_bytes: u64,
 }
 
 /// An open log.
-pub struct Opened {
+pub struct OpenLog {
     /// The persist thread's writer.
     pub writer: Box<dyn LogWriter>,
     /// The engine's reader.
     pub reader: Arc<dyn LogReader>,
-    /// The groups that were found.
+    /// The state of each group in the log.
     pub groups: BTreeMap<GroupId, GroupState>,
     /// The node's own records.
     pub node_records: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -172,20 +173,20 @@ fn check_group(group: GroupId) -> Result<(), StorageError> {
 
 /// Limits a read: accepts entries up to a total encoded size, and the first one whatever its size.
 struct ByteLimit {
-    left: u64,
+    bytes_left: u64,
     has_admitted: bool,
 }
 
 impl ByteLimit {
     fn new(max_bytes: u64) -> Self {
-        Self { left: max_bytes, has_admitted: false }
+        Self { bytes_left: max_bytes, has_admitted: false }
     }
 
     fn admits(&mut self, entry: &Entry) -> bool {
         let bytes = prost::Message::encoded_len(entry) as u64;
-        let fits = bytes <= self.left || !self.has_admitted;
+        let fits = bytes <= self.bytes_left || !self.has_admitted;
         self.has_admitted = true;
-        self.left = self.left.saturating_sub(bytes);
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
         fits
     }
 }

@@ -1,8 +1,8 @@
 //! Snapshot files, on disk and in memory: their traits and their names.
 //!
-//! A file has a [`Head`] and the application's chunks. It is in use as long as the log's [`RECORD`] of its group names
-//! it. [`SnapshotStore::retain`] removes all other files (rule D1). A snapshot is sent to other nodes as the unchanged
-//! bytes of its file.
+//! A file has a [`Head`] and the application's chunks. It is in use as long as the log's [`SNAPSHOT_RECORD_KEY`] of its
+//! group names it. [`SnapshotStore::retain`] removes all other files (rule D1). A snapshot is sent to other nodes as
+//! the unchanged bytes of its file.
 //!
 //! | file | content |
 //! |---|---|
@@ -19,6 +19,7 @@
 
 pub mod backup;
 mod buffered_writer;
+mod complete_file;
 mod file_name;
 mod folder;
 mod format;
@@ -27,7 +28,6 @@ mod piece_reader;
 mod receiver;
 mod store;
 mod view;
-mod whole;
 mod writer;
 
 #[cfg(test)]
@@ -45,13 +45,13 @@ use prost::Message;
 pub(crate) use self::folder::{DiskFolder, MemoryFolder};
 #[cfg(fuzzing)]
 pub use self::fuzzing::parse_anything;
-pub(crate) use self::store::Store;
-pub use self::view::{view, FileState, FileView, Viewed};
+pub(crate) use self::store::FolderStore;
+pub use self::view::{view, FileState, FileView, SnapshotsView};
 use super::{GroupState, StorageError};
 use crate::ids::GroupId;
 
 /// The key of the record in the log that names the group's snapshot.
-pub const RECORD: &[u8] = b"snapshot";
+pub const SNAPSHOT_RECORD_KEY: &[u8] = b"snapshot";
 
 /// Identifies a snapshot file by its content.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Message)]
@@ -79,19 +79,19 @@ pub struct SnapshotName {
 ///
 /// [`StorageError::SnapshotRecord`] if the record is invalid, or its snapshot does not fit the log.
 pub fn snapshot_name(state: &GroupState) -> Result<Option<SnapshotName>, StorageError> {
-    let Some(record) = state.records.get(RECORD) else { return Ok(None) };
-    let wrong = |detail: String| Err(StorageError::SnapshotRecord { detail });
+    let Some(record) = state.records.get(SNAPSHOT_RECORD_KEY) else { return Ok(None) };
+    let record_error = |detail: String| Err(StorageError::SnapshotRecord { detail });
     let name = match SnapshotName::decode(record.as_slice()) {
         Ok(name) if name.encode_to_vec() == *record && name.bytes >= format::FILE_BYTES_MIN => name,
-        _ => return wrong("its bytes are not a snapshot's name".to_owned()),
+        _ => return record_error("its bytes are not a snapshot's name".to_owned()),
     };
     // The batch that wrote the record also made the log begin at or before the snapshot's index (rule D1).
     match state.term(name.index) {
         Some(term) if term == name.term => Ok(Some(name)),
         Some(term) => {
-            wrong(format!("entry {} has term {term} in the log, and {} in the snapshot", name.index, name.term))
+            record_error(format!("entry {} has term {term} in the log, and {} in the snapshot", name.index, name.term))
         }
-        None => wrong(format!(
+        None => record_error(format!(
             "the snapshot has index {}, and the log begins after {} and ends at {}",
             name.index, state.truncated.0, state.last_index
         )),
@@ -101,7 +101,7 @@ pub fn snapshot_name(state: &GroupState) -> Result<Option<SnapshotName>, Storage
 /// The type that the application's `snapshot()` has returned. `restore()` gets the same type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(u8)]
-pub enum Form {
+pub enum SnapshotForm {
     /// One value. The file's chunks have no meaning for the application.
     Bytes = 1,
     /// A sequence of chunks, whose boundaries are kept.
@@ -118,7 +118,7 @@ pub struct Head {
     /// Term of that entry.
     pub term: u64,
     /// The type that the application has returned.
-    pub form: Form,
+    pub form: SnapshotForm,
     /// The engine's state, exactly as of `index` (rule C2).
     pub meta: Vec<u8>,
 }
@@ -143,11 +143,11 @@ pub trait SnapshotStore: Send + Sync {
     ///
     /// The following files are also kept:
     ///
-    /// - those that are being written;
-    /// - those that were finished since the start, were in no earlier call's `names`, and have a higher index than
-    ///   their group's file in `names`, because their record may be about to be written;
-    /// - in each group, the partly received file with the highest index, if that is higher than those of the given
-    ///   files;
+    /// - files that are being written;
+    /// - new files, whose record may be about to be written to the log. A file is new if this store has finished it, no
+    ///   earlier call had it in `names`, and its index is higher than that of its group's file in `names`;
+    /// - in each group, the partly received file with the highest index, if that index is higher than that of the
+    ///   group's file in `names`;
     /// - files whose names are not those of snapshot files.
     fn retain(&self, names: &[SnapshotName]) -> Result<(), StorageError>;
 }

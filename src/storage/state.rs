@@ -10,15 +10,15 @@ use super::{GroupState, GroupWrite, StorageError, TermRun};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogChange {
     /// All earlier entries are removed, because the log does not contain the last entry of the new snapshot.
-    pub reset: bool,
+    pub is_reset: bool,
     /// Entries below this index are removed.
     pub compact_below: Option<u64>,
     /// `terms` has changed.
-    pub terms: bool,
+    pub terms_changed: bool,
     /// `truncated` or `last_index` has changed.
-    pub bounds: bool,
+    pub bounds_changed: bool,
     /// `last_change` has changed.
-    pub last_change: bool,
+    pub last_conf_change_changed: bool,
 }
 
 impl GroupState {
@@ -69,27 +69,32 @@ impl GroupState {
         }
     }
 
-    fn truncate(&mut self, write: &GroupWrite, asked: (u64, u64), change: &mut LogChange) -> Result<(), StorageError> {
-        let have = self.truncated;
-        if asked.0 < have.0 || (asked.0 == have.0 && asked.1 != have.1) {
-            return Err(StorageError::Truncation { group: write.group, asked, have });
+    fn truncate(
+        &mut self,
+        write: &GroupWrite,
+        requested: (u64, u64),
+        change: &mut LogChange,
+    ) -> Result<(), StorageError> {
+        let current = self.truncated;
+        if requested.0 < current.0 || (requested.0 == current.0 && requested.1 != current.1) {
+            return Err(StorageError::Truncation { group: write.group, asked: requested, have: current });
         }
-        if asked == have {
+        if requested == current {
             return Ok(());
         }
         // Raft paper, section 7: if the log holds the snapshot's last entry, the entries after it are kept. Otherwise
         // all entries are discarded, because those after the snapshot may conflict with the leader's log.
-        let is_stale = self.term(asked.0) != Some(asked.1);
-        if !is_stale || (mutants::on(Mutant::KeepStaleSuffix) && asked.0 < self.last_index) {
-            change.compact_below = Some(asked.0.saturating_add(1));
+        let is_stale = self.term(requested.0) != Some(requested.1);
+        if !is_stale || (mutants::on(Mutant::KeepStaleSuffix) && requested.0 < self.last_index) {
+            change.compact_below = Some(requested.0.saturating_add(1));
         } else {
-            change.reset = true;
-            self.last_index = asked.0;
+            change.is_reset = true;
+            self.last_index = requested.0;
         }
-        self.truncated = asked;
+        self.truncated = requested;
         self.trim_terms();
-        change.terms = true;
-        change.bounds = true;
+        change.terms_changed = true;
+        change.bounds_changed = true;
         Ok(())
     }
 
@@ -105,11 +110,12 @@ impl GroupState {
             next = Some(entry.index.saturating_add(1));
         }
         if let (Some(first), Some(last)) = (write.entries.first(), write.entries.last()) {
-            change.terms |= self.replace_terms(first.index, &write.entries);
-            change.bounds = true;
+            change.terms_changed |= self.replace_terms(first.index, &write.entries);
+            change.bounds_changed = true;
             self.last_index = last.index;
-            let last_change = super::last_change(self.last_change, &write.entries);
-            change.last_change |= last_change != std::mem::replace(&mut self.last_change, last_change);
+            let last_change = super::last_conf_change_bound(self.last_conf_change, &write.entries);
+            change.last_conf_change_changed |=
+                last_change != std::mem::replace(&mut self.last_conf_change, last_change);
         }
         Ok(())
     }
@@ -156,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn the_runs_follow_appends_overlaps_and_compaction() {
+    fn term_runs_follow_appends_overlaps_and_compaction() {
         let mut log = state(&[truncated(1, 1), entries(2..5, 1), entries(5..9, 2), entries(9..12, 4)]);
         assert_eq!(runs(&log), [(2, 1), (5, 2), (9, 4)]);
         assert_eq!([1, 2, 4, 5, 8, 9, 11].map(|i| log.term(i)), [1, 1, 1, 2, 2, 4, 4].map(Some));
@@ -166,16 +172,16 @@ mod tests {
         assert_eq!((runs(&log), log.last_index), (vec![(2, 1), (5, 2), (7, 5)], 7));
 
         let change = log.apply(&truncated(5, 2)).unwrap();
-        assert_eq!((change.reset, change.compact_below), (false, Some(6)));
+        assert_eq!((change.is_reset, change.compact_below), (false, Some(6)));
         assert_eq!((runs(&log), log.last_index), (vec![(6, 2), (7, 5)], 7));
 
         let change = log.apply(&truncated(7, 5)).unwrap();
-        assert_eq!((change.reset, change.compact_below), (false, Some(8)));
+        assert_eq!((change.is_reset, change.compact_below), (false, Some(8)));
         assert_eq!((runs(&log), log.last_index, log.term(7)), (vec![], 7, Some(5)));
     }
 
     #[test]
-    fn the_last_change_of_the_voters_is_known_without_the_entries() {
+    fn the_last_conf_change_is_known_without_the_entries() {
         let with_change = |range, at| {
             let mut write = entries(range, 1);
             let change = write.entries.iter_mut().find(|entry| entry.index == at);
@@ -183,30 +189,30 @@ mod tests {
             write
         };
         let mut log = state(&[truncated(1, 1), entries(2..5, 1)]);
-        assert_eq!(log.last_change, 0);
+        assert_eq!(log.last_conf_change, 0);
         let change = log.apply(&with_change(5..9, 6)).unwrap();
-        assert_eq!((log.last_change, change.last_change), (6, true));
+        assert_eq!((log.last_conf_change, change.last_conf_change_changed), (6, true));
         let change = log.apply(&entries(9..12, 1)).unwrap();
-        assert_eq!((log.last_change, change.last_change), (6, false));
+        assert_eq!((log.last_conf_change, change.last_conf_change_changed), (6, false));
         log.apply(&entries(6..8, 2)).unwrap();
-        assert_eq!(log.last_change, 5, "it was cut off");
+        assert_eq!(log.last_conf_change, 5, "it was cut off");
         log.apply(&with_change(8..12, 11)).unwrap();
         log.apply(&truncated(9, 2)).unwrap();
-        assert_eq!(log.last_change, 11);
+        assert_eq!(log.last_conf_change, 11);
     }
 
     #[test]
     fn a_snapshot_that_the_log_does_not_contain_replaces_it() {
-        for asked in [(4, 3), (9, 1), (9, 3)] {
+        for requested in [(4, 3), (9, 1), (9, 3)] {
             let mut log = state(&[truncated(1, 1), entries(2..8, 1)]);
-            let change = log.apply(&truncated(asked.0, asked.1)).unwrap();
-            assert!(change.reset, "{asked:?}");
-            assert_eq!((log.last_index, log.truncated, runs(&log)), (asked.0, asked, vec![]));
+            let change = log.apply(&truncated(requested.0, requested.1)).unwrap();
+            assert!(change.is_reset, "{requested:?}");
+            assert_eq!((log.last_index, log.truncated, runs(&log)), (requested.0, requested, vec![]));
         }
     }
 
     #[test]
-    fn what_does_not_follow_is_refused() {
+    fn gaps_and_backward_truncations_are_refused() {
         let log = state(&[truncated(3, 1), entries(4..8, 1)]);
         for bad in [entries(9..10, 1), entries(3..9, 1), entries(0..1, 1)] {
             assert!(matches!(log.clone().apply(&bad), Err(StorageError::Gap { .. })), "{bad:?}");

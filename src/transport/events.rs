@@ -29,7 +29,7 @@ pub enum NetworkEvent {
     },
     /// From now on, another connection carries what is sent to `peer`. The peer has not restarted. Frames on the old
     /// connection may arrive after frames on the new one.
-    Routed {
+    Rerouted {
         /// The peer.
         peer: NodeId,
         /// The new connection's number.
@@ -37,7 +37,7 @@ pub enum NetworkEvent {
         /// Whether the old connection has ended: frames on it may be lost.
         lost: bool,
     },
-    /// `peer` is no longer connected. Frames on their way may be lost.
+    /// `peer` is no longer connected. Frames in transit may be lost.
     Down {
         /// The peer.
         peer: NodeId,
@@ -48,14 +48,14 @@ pub enum NetworkEvent {
     },
     /// The peer's process has ended, and not only its connections: [`super::peer::ended`]. Reported after
     /// [`Self::Down`], and before [`Self::Up`] for a later start of the peer.
-    Ended {
+    ProcessEnded {
         /// The peer.
         peer: NodeId,
     },
-    /// This machine's kernel reports that a peer's process has exited (rule L3). Unlike [`Self::Ended`], this is
+    /// This machine's kernel reports that a peer's process has exited (rule L3). Unlike [`Self::ProcessEnded`], this is
     /// certain. It can come after [`Self::Up`] for a later start of the peer.
-    Exited {
-        /// The start of the peer (rule S2) that ran in that process.
+    ProcessExited {
+        /// The boot of the peer (rule S2) that ran in that process.
         start: Origin,
     },
     /// Raft messages. `from` of each is the sender; `to` is not checked.
@@ -85,7 +85,7 @@ pub enum NetworkEvent {
         /// Which commands, and why.
         rejected: Rejected,
     },
-    /// The peer drops messages of this node.
+    /// The peer reports that it drops messages from this node.
     Dropped {
         /// The peer.
         from: NodeId,
@@ -130,35 +130,35 @@ pub enum NetworkEvent {
         group: GroupId,
         /// The index whose state it contains.
         index: u64,
-        /// `Ok` if the snapshot is durable on the receiver, otherwise the reason why this node has given up.
+        /// `Ok` if the snapshot is durable on the receiver, otherwise the reason why the transfer failed.
         outcome: Result<(), String>,
     },
     /// A request of an operator's tool. [`Network::answer`](super::Network::answer) must answer it once.
-    Asked {
+    ToolRequest {
         /// The connection's number.
         connection: u64,
         /// The request, with its timeout.
         request: AdminRequest,
     },
     /// A tool that had sent requests has disconnected: no answer is needed any more.
-    ToolLeft {
+    ToolDisconnected {
         /// The connection's number.
         connection: u64,
     },
     /// Requests of a client. [`Network::send_to_client`](super::Network::send_to_client) answers them.
-    Client {
+    ClientRequests {
         /// The connection's number, unique among this node's connections to clients.
         connection: u64,
         /// The requests, in order.
         requests: Requests,
     },
     /// The connection of a client has ended. Answers to it are dropped.
-    ClientLeft {
+    ClientDisconnected {
         /// The connection's number.
         connection: u64,
     },
     /// This machine's kernel reports that the process of a client has exited (rule L3). Reported only if the process
-    /// exits within about [`EXIT_WAIT`](super::common::process::EXIT_WAIT) after [`Self::ClientLeft`].
+    /// exits within about [`EXIT_WAIT`](super::common::process::EXIT_WAIT) after [`Self::ClientDisconnected`].
     ClientExited {
         /// The number of the client's connection.
         connection: u64,
@@ -187,8 +187,8 @@ impl NetworkEvent {
                 | Self::Propose { .. }
                 | Self::Rejected { .. }
                 | Self::Durable { .. }
-                | Self::Client { .. }
-                | Self::ClientLeft { .. }
+                | Self::ClientRequests { .. }
+                | Self::ClientDisconnected { .. }
                 | Self::ClientExited { .. }
         )
     }
@@ -203,13 +203,13 @@ struct EventQueue {
     /// Memory of the queued frames.
     bytes: Cell<usize>,
     driver: Arc<Notify>,
-    room: Notify,
+    drained: Notify,
 }
 
 impl Events {
     /// An empty queue; `driver` is notified of every event.
     pub fn new(driver: Arc<Notify>) -> Self {
-        Self(Rc::new(EventQueue { events: RefCell::default(), bytes: Cell::new(0), driver, room: Notify::new() }))
+        Self(Rc::new(EventQueue { events: RefCell::default(), bytes: Cell::new(0), driver, drained: Notify::new() }))
     }
 
     /// Moves all events into `into`, in order, and lets waiting readers continue.
@@ -217,7 +217,7 @@ impl Events {
         into.clear();
         std::mem::swap(&mut *self.0.events.borrow_mut(), into);
         if self.0.bytes.replace(0) > 0 {
-            self.0.room.notify_waiters();
+            self.0.drained.notify_waiters();
         }
     }
 
@@ -233,34 +233,34 @@ impl Events {
 
     pub(super) fn push(&self, event: NetworkEvent, bytes: usize) {
         self.0.events.borrow_mut().push(event);
-        self.pushed(bytes);
+        self.record_push(bytes);
     }
 
-    /// Adds Raft messages. If the last event contains messages of the same peer and group, they join it, so that the
-    /// driver handles all of them as one batch.
-    pub(super) fn push_raft(&self, peer: NodeId, in_group: GroupId, mut more: Vec<Message>, bytes: usize) {
+    /// Adds Raft messages. If the last event contains messages of the same peer and group, the new ones are appended
+    /// to that event, so that the driver handles all of them as one batch.
+    pub(super) fn push_raft(&self, peer: NodeId, new_group: GroupId, mut new_messages: Vec<Message>, bytes: usize) {
         match self.0.events.borrow_mut().last_mut() {
-            Some(NetworkEvent::Raft { from, group, messages }) if *from == peer && *group == in_group => {
-                messages.append(&mut more);
+            Some(NetworkEvent::Raft { from, group, messages }) if *from == peer && *group == new_group => {
+                messages.append(&mut new_messages);
             }
             _ => {}
         }
-        if more.is_empty() {
-            self.pushed(bytes);
+        if new_messages.is_empty() {
+            self.record_push(bytes);
         } else {
-            self.push(NetworkEvent::Raft { from: peer, group: in_group, messages: more }, bytes);
+            self.push(NetworkEvent::Raft { from: peer, group: new_group, messages: new_messages }, bytes);
         }
     }
 
     /// Waits until at most `bytes_max` bytes are queued.
-    pub(super) async fn room(&self, bytes_max: usize) {
+    pub(super) async fn wait_for_capacity(&self, bytes_max: usize) {
         while self.0.bytes.get() > bytes_max {
             // No other task runs between the check and the wait: all run on this thread.
-            self.0.room.notified().await;
+            self.0.drained.notified().await;
         }
     }
 
-    fn pushed(&self, bytes: usize) {
+    fn record_push(&self, bytes: usize) {
         self.0.bytes.set(self.0.bytes.get().saturating_add(bytes));
         self.0.driver.notify_one();
     }

@@ -49,5 +49,5 @@ pub use handshake::{DurableState, Gate, Hello, Refusal, RefusalCode, Role};
 pub use network::Network;
 pub use options::NetworkOptions;
 pub use peer::addresses::{Addresses, Source};
-pub(crate) use peer::dialer::Pause;
+pub(crate) use peer::dialer::Backoff;
 pub use wire::Rejected;

@@ -22,7 +22,7 @@ use super::peer::{dialer, idle};
 use super::tls::secure;
 use super::wire::WireError;
 use crate::engine::{GroupId, NodeId};
-use crate::measures::Limits;
+use crate::measures::LimitCounters;
 use crate::storage::snapshot::{SnapshotFile, SnapshotStore};
 use crate::transport::admin::download::send_piece;
 use crate::transport::admin::messages::{Answer, Response};
@@ -48,7 +48,7 @@ pub struct Network {
     /// Accepts clients on this machine, over a Unix socket.
     client_listener: Option<AbortHandle>,
     /// Peers whose batch is not empty.
-    touched: Vec<NodeId>,
+    unflushed: Vec<NodeId>,
 }
 
 impl Network {
@@ -72,10 +72,10 @@ impl Network {
         let listener = peers.tasks.spawn(listener::run(Rc::clone(&peers), listener));
         peers.tasks.spawn(idle::run(Rc::clone(&peers)));
         peers.tasks.spawn(secure::watch_certificates(Rc::clone(&peers)));
-        Ok(Self { peers, address, listener, client_listener: None, touched: Vec::new() })
+        Ok(Self { peers, address, listener, client_listener: None, unflushed: Vec::new() })
     }
 
-    /// The address on which it listens.
+    /// The address on which this node listens.
     pub fn local_address(&self) -> SocketAddr {
         self.address
     }
@@ -83,17 +83,17 @@ impl Network {
     /// Dials `peer` at these addresses, which replace all known ones. Does nothing for this node itself.
     pub fn set_peer(&mut self, peer: NodeId, addresses: impl Into<Addresses>) {
         let dial_now = self.peers.set_addresses(peer, addresses.into());
-        self.dial(peer, dial_now);
+        self.spawn_dialer(peer, dial_now);
     }
 
     /// Adds an address of `peer` (`host:port`, looked up at each attempt), which `source` has reported. An existing
     /// connection stays, whatever its address. Does nothing for this node itself.
     pub fn learn_address(&mut self, peer: NodeId, source: Source, address: &str) {
         let dial_now = self.peers.learn_address(peer, source, address);
-        self.dial(peer, dial_now);
+        self.spawn_dialer(peer, dial_now);
     }
 
-    fn dial(&self, peer: NodeId, dial_now: Option<Rc<Notify>>) {
+    fn spawn_dialer(&self, peer: NodeId, dial_now: Option<Rc<Notify>>) {
         if let Some(dial_now) = dial_now {
             let task = dialer::run(Rc::clone(&self.peers), peer, dial_now);
             self.peers.set_dialer(peer, self.peers.tasks.spawn(task));
@@ -121,19 +121,19 @@ impl Network {
     }
 
     /// The last address at which this node has reached `peer`.
-    pub fn dialled_at(&self, peer: NodeId) -> Option<String> {
-        self.peers.addresses(peer).of(Source::Dialled).map(str::to_owned)
+    pub fn last_dialled_address(&self, peer: NodeId) -> Option<String> {
+        self.peers.addresses(peer).by_source(Source::Dialled).map(str::to_owned)
     }
 
     /// Whether `peer` is connected.
-    pub fn connected(&self, peer: NodeId) -> bool {
-        self.peers.connected(peer)
+    pub fn is_connected(&self, peer: NodeId) -> bool {
+        self.peers.is_connected(peer)
     }
 
-    /// Whether peers probably cannot dial this node: it has long been connected to some peers, but no peer has ever
-    /// dialled it.
-    pub fn is_out_of_reach(&self) -> bool {
-        self.peers.is_out_of_reach() && !self.peers.all_connected().is_empty()
+    /// Whether peers probably cannot dial this node: it is connected to some peers, made its first outbound connection
+    /// at least [`NetworkOptions::unreachable_after`] ago, and no peer has ever dialled it.
+    pub fn is_unreachable(&self) -> bool {
+        self.peers.is_unreachable() && !self.peers.connected_peers().is_empty()
     }
 
     /// When the first of this node's certificates expires, in seconds since 1970; `None` without TLS.
@@ -141,39 +141,39 @@ impl Network {
         self.peers.options.tls.as_ref()?.expires_s()
     }
 
-    /// What to do soon about the certificates: one sentence.
+    /// A warning in one sentence, if a certificate expires soon, has expired, or has an incomplete chain.
     pub fn certificates_trouble(&self) -> Option<String> {
         self.peers.certificates_trouble()
     }
 
     /// All connected peers.
-    pub fn all_connected(&self) -> Vec<NodeId> {
-        self.peers.all_connected()
+    pub fn connected_peers(&self) -> Vec<NodeId> {
+        self.peers.connected_peers()
     }
 
     /// Why this node has no connection to `peer` that it dialled itself: one sentence.
-    pub fn trouble(&self, peer: NodeId) -> Option<String> {
-        self.peers.trouble(peer)
+    pub fn dial_error(&self, peer: NodeId) -> Option<String> {
+        self.peers.dial_error(peer)
     }
 
-    /// Figures about the connections to `peer`.
+    /// Statistics of the connections to `peer`.
     pub fn traffic(&self, peer: NodeId) -> PeerTraffic {
-        self.peers.figures(peer)
+        self.peers.traffic_stats(peer)
     }
 
     /// How many times each limit on incoming data was reached.
-    pub fn limits(&self) -> &Limits {
+    pub fn limits(&self) -> &LimitCounters {
         &self.peers.limits
     }
 
     /// Adds what `put` appends to this round's batch for `to`. Returns `false` if `to` is not connected or the item is
     /// too large for a frame. If the item was a Raft message, the caller then reports `to` to raft-rs as unreachable.
     pub fn send(&mut self, to: NodeId, put: impl FnOnce(&mut FrameBatch) -> Result<(), WireError>) -> bool {
-        let is_put = self.peers.put(to, put);
-        if is_put && !self.touched.contains(&to) {
-            self.touched.push(to);
+        let is_queued = self.peers.put(to, put);
+        if is_queued && !self.unflushed.contains(&to) {
+            self.unflushed.push(to);
         }
-        is_put
+        is_queued
     }
 
     /// Starts to send a snapshot to `to`, on a connection of its own. `message` is its MsgSnapshot, whose data is the
@@ -185,8 +185,8 @@ impl Network {
         self.peers.services.snapshots.send(&self.peers, to, group, message, file);
     }
 
-    /// Answers a request of an operator's tool ([`NetworkEvent::Asked`](super::NetworkEvent::Asked)). Does nothing if
-    /// the tool has disconnected.
+    /// Answers a request of an operator's tool ([`NetworkEvent::ToolRequest`](super::NetworkEvent::ToolRequest)). Does
+    /// nothing if the tool has disconnected.
     pub fn answer(&self, connection: u64, response: &Response) {
         self.peers.services.tools.answer(connection, response);
     }
@@ -239,7 +239,7 @@ impl Network {
     /// Writes this round's batches without waiting. If a socket does not take all bytes, its connection's task writes
     /// the rest later.
     pub fn flush(&mut self) {
-        for peer in self.touched.drain(..) {
+        for peer in self.unflushed.drain(..) {
             self.peers.flush(peer);
         }
         self.peers.services.clients.flush(&self.peers);
@@ -254,7 +254,7 @@ impl Network {
         self.peers.disconnect().await;
     }
 
-    /// Writes what the sockets take, closes all connections and ends all tasks. No event follows.
+    /// Writes as much as the sockets accept, closes all connections and ends all tasks. No event follows.
     pub fn shutdown(&mut self) {
         self.peers.stop();
     }

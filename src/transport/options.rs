@@ -16,7 +16,7 @@ pub struct NetworkOptions {
     pub frame_bytes_max: usize,
     /// A connection with more unsent bytes than this is closed.
     pub backlog_bytes_max: usize,
-    /// Readers wait while more than this many bytes are queued for the driver.
+    /// The reader tasks pause while more than this many bytes are queued for the driver.
     pub unread_bytes_max: usize,
     /// Pending handshakes of incoming connections. If there are more, the address with the most handshakes loses its
     /// oldest. The Unix socket has its own count, and drops the new connection instead.
@@ -36,38 +36,39 @@ pub struct NetworkOptions {
     /// When a connection ends that has lasted this long, its peer is dialled again immediately, and the pauses start
     /// again at the shortest.
     pub stable_after: Duration,
-    /// A node counts as out of reach if it has dialled peers successfully, but no peer has dialled it for this long.
-    pub out_of_reach_after: Duration,
+    /// A node counts as unreachable if it has dialled peers successfully, but no peer has dialled it for this long.
+    pub unreachable_after: Duration,
     /// A connection is closed if the other machine has acknowledged nothing for this long. [`super::peer::idle`]
     /// detects a silent process.
     pub silence_timeout: Duration,
     /// The node sends at least one frame in each interval of this length on each connection to a peer.
-    pub speaks_every: Duration,
+    pub keepalive_interval: Duration,
     /// Bytes of snapshots sent in a second, to all peers together.
     pub snapshot_bytes_per_s: u64,
     /// Bytes of a snapshot in one frame: at most 128 KiB, and fewer if the rate is low.
     pub snapshot_piece_bytes: usize,
-    /// A snapshot's transfer is given up if it makes no progress for this long.
+    /// A snapshot's transfer fails if it makes no progress for this long.
     pub snapshot_progress_timeout: Duration,
     /// Connections of operators' tools. If there are more, the oldest one without a pending request is closed.
     pub admin_connections_max: usize,
     /// The largest request of a tool.
     pub admin_request_bytes_max: usize,
-    /// Pending requests of one tool. Further ones are not read meanwhile.
+    /// Pending requests of one tool. At this limit, the node stops reading from the tool.
     pub admin_in_flight_max: usize,
     /// A tool is disconnected if it has no pending request and sends none for this long, or does not read its answers.
-    pub admin_idle: Duration,
+    pub admin_idle_timeout: Duration,
     /// The longest timeout of a tool's request.
     pub admin_timeout_max: Duration,
-    /// Connections of clients.
+    /// The maximum number of client connections.
     pub client_connections_max: usize,
     /// Connections of clients from one address. All that use the Unix socket count as one address.
     pub client_connections_per_address_max: usize,
     /// The limit for the body of a client's frame, and for the memory of its decoded content.
     pub client_frame_bytes_max: usize,
-    /// Pending requests of one client. Further ones are not read meanwhile.
+    /// Pending requests of one client. At this limit, the node stops reading from the client.
     pub client_in_flight_max: usize,
-    /// A client is disconnected if more bytes than this from earlier rounds are still unsent at the end of a round.
+    /// A client is disconnected if more bytes than this from earlier rounds are still unsent at the end of a round
+    /// of the driver's loop.
     pub client_backlog_bytes_max: usize,
     /// A client is disconnected if nothing arrives from it for this long. A running client sends something every few
     /// seconds.
@@ -77,7 +78,7 @@ pub struct NetworkOptions {
     /// This node's certificates. Without them, connections are neither encrypted nor authenticated.
     pub tls: Option<Rc<Tls>>,
     /// Whether peers on this machine may release this node's locks when this process has exited (rule L3).
-    pub sends_mark: bool,
+    pub sends_process_mark: bool,
     /// Resolves names.
     pub resolver: Rc<dyn Resolve>,
 }
@@ -96,16 +97,16 @@ impl Default for NetworkOptions {
             redial_min: Duration::from_millis(50),
             redial_max: Duration::from_secs(2),
             stable_after: Duration::from_secs(1),
-            out_of_reach_after: Duration::from_secs(5),
+            unreachable_after: Duration::from_secs(5),
             silence_timeout: Duration::from_secs(5),
-            speaks_every: Duration::from_millis(500),
+            keepalive_interval: Duration::from_millis(500),
             snapshot_bytes_per_s: 64 << 20,
             snapshot_piece_bytes: PIECE_BYTES_MAX,
             snapshot_progress_timeout: Duration::from_secs(30),
             admin_connections_max: 16,
             admin_request_bytes_max: REQUEST_BYTES_MAX,
             admin_in_flight_max: 8,
-            admin_idle: Duration::from_secs(60),
+            admin_idle_timeout: Duration::from_secs(60),
             admin_timeout_max: Duration::from_secs(3600),
             client_connections_max: 4096,
             client_connections_per_address_max: 1024,
@@ -115,15 +116,16 @@ impl Default for NetworkOptions {
             client_silence_timeout: Duration::from_secs(15),
             now: Now::default,
             tls: None,
-            sends_mark: false,
+            sends_process_mark: false,
             resolver: Rc::new(SystemResolver),
         }
     }
 }
 
 impl NetworkOptions {
-    /// [`Self::speaks_every`], for the handshake. Never 0, which would mean that the node sends no keepalive frames.
-    pub(super) fn speaks_every_ms(&self) -> u32 {
-        u32::try_from(self.speaks_every.as_millis()).unwrap_or(u32::MAX).max(1)
+    /// [`Self::keepalive_interval`], for the handshake. Never 0, which would mean that the node sends no keepalive
+    /// frames.
+    pub(super) fn keepalive_interval_ms(&self) -> u32 {
+        u32::try_from(self.keepalive_interval.as_millis()).unwrap_or(u32::MAX).max(1)
     }
 }

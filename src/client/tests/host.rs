@@ -16,7 +16,7 @@ use crate::storage::memory;
 use crate::storage::snapshot::SnapshotName;
 use crate::transport::admin::messages::{ListedPeer, Status};
 use crate::transport::client::answers::{encode_claims, encode_range};
-use crate::transport::client::messages::{ClientAsk, ClientRequest, Problem, Reply, Requests};
+use crate::transport::client::messages::{ClientRead, ClientRequest, ReadFailure, Reply, Requests};
 use crate::transport::client::socket::ClientSocket;
 use crate::transport::{
     DurableState, Events, Gate, Hello, Network, NetworkEvent, NetworkOptions, Refusal, RefusalCode, Role,
@@ -32,7 +32,7 @@ pub struct Cluster {
     results: RefCell<BTreeMap<(u64, u64), u64>>,
     /// Number of sessions so far. Only unexpired ones are in `living`.
     pub sessions: Cell<u64>,
-    pub living: RefCell<Vec<u64>>,
+    pub live_sessions: RefCell<Vec<u64>>,
     pub leader: RefCell<(NodeId, String)>,
     /// The peers that each host lists in its status.
     pub peers: RefCell<Vec<ListedPeer>>,
@@ -57,9 +57,9 @@ impl Cluster {
     }
 }
 
-struct OpenGate(NodeId);
+struct ClientsOnlyGate(NodeId);
 
-impl Gate for OpenGate {
+impl Gate for ClientsOnlyGate {
     fn hello(&self, to: NodeId) -> Hello {
         Hello {
             cluster: CLUSTER.into(),
@@ -70,12 +70,12 @@ impl Gate for OpenGate {
             identity: u128::from(self.0),
             boot: 1,
             nonce: 1,
-            earlier: Vec::new(),
+            earlier_nonces: Vec::new(),
             role: Role::Peer,
             advertise: String::new(),
             formation: Vec::new(),
-            held: DurableState::default(),
-            speaks_every_ms: 0,
+            durable_state: DurableState::default(),
+            keepalive_interval_ms: 0,
             max_entry_bytes: 0,
             serves_groups: false,
             process: None,
@@ -87,7 +87,7 @@ impl Gate for OpenGate {
         Err(Refusal::new(RefusalCode::NotAMember, "there are only clients here"))
     }
 
-    fn admit_admin(&self, hello: &Hello, _: bool) -> Result<(), Refusal> {
+    fn admit_non_node(&self, hello: &Hello, _: bool) -> Result<(), Refusal> {
         match hello.cluster == CLUSTER {
             true => Ok(()),
             false => Err(Refusal::new(RefusalCode::Cluster, format!("this is cluster {CLUSTER:?}"))),
@@ -101,12 +101,12 @@ impl Gate for OpenGate {
 
 /// A fault of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Quirk {
+pub enum HostFault {
     None,
     /// It applies commands, but sends no results.
-    KeepsResults,
+    WithholdsResults,
     /// It ignores proposals.
-    Ignores,
+    IgnoresProposals,
     /// It ignores proposals, because its application hangs.
     Hangs,
     /// It ignores proposals, because it is cut off from the leader.
@@ -117,7 +117,7 @@ pub enum Quirk {
 pub struct Host {
     pub id: NodeId,
     pub address: SocketAddr,
-    pub quirk: Cell<Quirk>,
+    pub fault: Cell<HostFault>,
     pub network: RefCell<Network>,
     cluster: Rc<Cluster>,
     events: Events,
@@ -125,13 +125,13 @@ pub struct Host {
     open: RefCell<BTreeMap<u64, u64>>,
     following: RefCell<Vec<u64>>,
     /// All requests of clients except heartbeats and proposals.
-    pub asked: RefCell<Vec<String>>,
+    pub requests: RefCell<Vec<String>>,
     /// The number of received frames that contain nothing but `ClientRequest::AnsweredBelow`.
-    pub floors_alone: Cell<usize>,
+    pub floor_only_frames: Cell<usize>,
     /// Numbers of the received proposals, in order.
     pub proposed: RefCell<Vec<u64>>,
-    /// Notified of each request.
-    pub news: Rc<Notify>,
+    /// Notified after each batch of network events.
+    pub changed: Rc<Notify>,
 }
 
 impl Host {
@@ -140,20 +140,21 @@ impl Host {
         let events = Events::new(wake.clone());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let snapshots = memory::open().snapshots;
-        let network = Network::start(listener, id, Rc::new(OpenGate(id)), options, events.clone(), snapshots).unwrap();
+        let network =
+            Network::start(listener, id, Rc::new(ClientsOnlyGate(id)), options, events.clone(), snapshots).unwrap();
         let host = Rc::new(Self {
             id,
             address: network.local_address(),
-            quirk: Cell::new(Quirk::None),
+            fault: Cell::new(HostFault::None),
             network: RefCell::new(network),
             cluster: Rc::clone(cluster),
             events,
             open: RefCell::default(),
             following: RefCell::default(),
-            asked: RefCell::default(),
-            floors_alone: Cell::new(0),
+            requests: RefCell::default(),
+            floor_only_frames: Cell::new(0),
             proposed: RefCell::default(),
-            news: Rc::default(),
+            changed: Rc::default(),
         });
         tokio::task::spawn_local(Rc::clone(&host).serve(wake));
         host
@@ -168,10 +169,10 @@ impl Host {
         self.network.borrow_mut().shutdown();
     }
 
-    /// Waits until `seen` returns true.
-    pub async fn until(&self, mut seen: impl FnMut(&Self) -> bool) {
-        while !seen(self) {
-            self.news.notified().await;
+    /// Waits until `condition` returns true.
+    pub async fn until(&self, mut condition: impl FnMut(&Self) -> bool) {
+        while !condition(self) {
+            self.changed.notified().await;
         }
     }
 
@@ -196,8 +197,8 @@ impl Host {
             self.events.take(&mut events);
             for event in events.drain(..) {
                 match event {
-                    NetworkEvent::Client { connection, requests } => self.answer(connection, &requests),
-                    NetworkEvent::ClientLeft { connection, .. } => {
+                    NetworkEvent::ClientRequests { connection, requests } => self.answer(connection, &requests),
+                    NetworkEvent::ClientDisconnected { connection, .. } => {
                         self.open.borrow_mut().remove(&connection);
                     }
                     _ => {}
@@ -207,13 +208,13 @@ impl Host {
                 self.network.borrow().send_to_client(*connection, Reply::Applied(self.cluster.index()));
             }
             self.network.borrow_mut().flush();
-            self.news.notify_one();
+            self.changed.notify_one();
         }
     }
 
     fn answer(&self, connection: u64, requests: &Requests) {
         if requests.iter().all(|request| matches!(request, ClientRequest::AnsweredBelow(_))) {
-            self.floors_alone.set(self.floors_alone.get() + 1);
+            self.floor_only_frames.set(self.floor_only_frames.get() + 1);
         }
         let network = self.network.borrow();
         let reply = |answer: Reply<'_>| network.send_to_client(connection, answer);
@@ -224,23 +225,26 @@ impl Host {
                 ClientRequest::Propose { number, payload, .. } => {
                     self.proposed.borrow_mut().push(number);
                     let Some(session) = self.open.borrow().get(&connection).copied() else { continue };
-                    if !matches!(self.quirk.get(), Quirk::Ignores | Quirk::Hangs | Quirk::LacksLeader) {
+                    if !matches!(
+                        self.fault.get(),
+                        HostFault::IgnoresProposals | HostFault::Hangs | HostFault::LacksLeader
+                    ) {
                         let index = self.cluster.apply(session, number, payload);
-                        if self.quirk.get() == Quirk::None {
+                        if self.fault.get() == HostFault::None {
                             reply(Reply::Outcome { number, index, outcome: payload });
                         }
                     }
                 }
-                ClientRequest::Ask { call, ask: ClientAsk::Status, .. } => {
-                    let commit = u64::from(self.quirk.get() == Quirk::Hangs);
-                    let leader = u64::from(self.quirk.get() != Quirk::LacksLeader);
+                ClientRequest::Ask { call, ask: ClientRead::Status, .. } => {
+                    let commit = u64::from(self.fault.get() == HostFault::Hangs);
+                    let leader = u64::from(self.fault.get() != HostFault::LacksLeader);
                     let peers = self.cluster.peers.borrow().clone();
                     let status = Status { id: self.id, term: 3, commit, leader, peers, ..Status::default() };
                     reply(Reply::Answered { call, index: 0, answer: &status.encode_to_vec() });
                 }
                 ClientRequest::Ask { call, ask, .. } => {
-                    self.asked.borrow_mut().push(format!("{ask:?}"));
-                    if self.quirk.get() != Quirk::Hangs {
+                    self.requests.borrow_mut().push(format!("{ask:?}"));
+                    if self.fault.get() != HostFault::Hangs {
                         self.answer_ask(call, &ask, &reply);
                     }
                 }
@@ -248,14 +252,14 @@ impl Host {
                     if other == ClientRequest::Follow {
                         self.following.borrow_mut().push(connection);
                     }
-                    self.asked.borrow_mut().push(format!("{other:?}"));
+                    self.requests.borrow_mut().push(format!("{other:?}"));
                 }
             }
         }
     }
 
     fn open(&self, connection: u64, session: u64, reply: &impl Fn(Reply<'_>)) {
-        let mut living = self.cluster.living.borrow_mut();
+        let mut living = self.cluster.live_sessions.borrow_mut();
         let session = match session {
             0 => {
                 self.cluster.sessions.set(self.cluster.sessions.get() + 1);
@@ -269,18 +273,18 @@ impl Host {
         reply(Reply::Open { session, applied: self.cluster.index(), payload_bytes_max: 1 << 20 });
     }
 
-    fn answer_ask(&self, call: u64, ask: &ClientAsk<'_>, reply: &impl Fn(Reply<'_>)) {
+    fn answer_ask(&self, call: u64, ask: &ClientRead<'_>, reply: &impl Fn(Reply<'_>)) {
         let index = self.cluster.index();
         let answer = match ask {
-            ClientAsk::Barrier => Vec::new(),
-            ClientAsk::Range { after, .. } => encode_range(&Err(*after + 1)),
-            ClientAsk::WatchHolders { .. } => encode_claims(&ClaimAnswer::Holders(Vec::new())),
-            ClientAsk::Query { payload: b"wrong", .. } => {
-                return reply(Reply::Failed { call, problem: Problem::Refused, reason: "it is not known" });
+            ClientRead::Barrier => Vec::new(),
+            ClientRead::Range { after, .. } => encode_range(&Err(*after + 1)),
+            ClientRead::WatchHolders { .. } => encode_claims(&ClaimAnswer::Holders(Vec::new())),
+            ClientRead::Query { payload: b"wrong", .. } => {
+                return reply(Reply::Failed { call, problem: ReadFailure::Refused, reason: "it is not known" });
             }
-            ClientAsk::Query { payload, .. } => payload.to_vec(),
+            ClientRead::Query { payload, .. } => payload.to_vec(),
             // Never answered.
-            ClientAsk::WatchClaim { .. } | ClientAsk::Locks { .. } | ClientAsk::Status => return,
+            ClientRead::WatchClaim { .. } | ClientRead::Locks { .. } | ClientRead::Status => return,
         };
         reply(Reply::Answered { call, index, answer: &answer });
     }

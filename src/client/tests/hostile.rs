@@ -1,4 +1,4 @@
-//! Silent, faulty and malicious hosts: a client must change to another one.
+//! Silent, faulty and malicious hosts: a client must switch to another host.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -9,12 +9,12 @@ use crate::transport::handshake::{encode_offer, HandshakeOffer};
 use crate::transport::wire::{begin, end, FrameKind, HANDSHAKE_BYTES_MAX, HEADER_LEN, PROTOCOL_VERSION};
 use crate::transport::{DurableState, Hello, Role};
 
-/// After the handshake, this host sends these bytes whatever it receives, and then nothing more.
+/// After the handshake, this host sends `reply`, regardless of what it receives, and then nothing more.
 async fn serve(listener: tokio::net::TcpListener, reply: Vec<u8>) {
-    let mut kept = Vec::new();
+    let mut open_streams = Vec::new();
     while let Ok((mut stream, _)) = listener.accept().await {
         if handshake(&mut stream).await.is_ok() && stream.write_all(&reply).await.is_ok() {
-            kept.push(stream);
+            open_streams.push(stream);
         }
     }
 }
@@ -29,25 +29,25 @@ async fn handshake(stream: &mut TcpStream) -> std::io::Result<()> {
         identity: 1,
         boot: 1,
         nonce: 1,
-        earlier: Vec::new(),
+        earlier_nonces: Vec::new(),
         role: Role::Client,
         advertise: String::new(),
         formation: Vec::new(),
-        held: DurableState::default(),
-        speaks_every_ms: 0,
+        durable_state: DurableState::default(),
+        keepalive_interval_ms: 0,
         max_entry_bytes: 0,
         serves_groups: false,
         process: None,
         found_batches: Vec::new(),
     };
-    let mut front = [0; HEADER_LEN];
-    stream.read_exact(&mut front).await?;
-    let length = u32::from_le_bytes([front[0], front[1], front[2], front[3]]) as usize;
+    let mut header = [0; HEADER_LEN];
+    stream.read_exact(&mut header).await?;
+    let length = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
     assert!(length < HANDSHAKE_BYTES_MAX);
     stream.read_exact(&mut vec![0; length]).await?;
     stream.write_all(&encode_offer(FrameKind::Welcome, &HandshakeOffer::new(welcome)).unwrap()).await?;
     // The client's confirmation of the handshake.
-    stream.read_exact(&mut front).await.map(drop)
+    stream.read_exact(&mut header).await.map(drop)
 }
 
 fn frame(kind: FrameKind, messages: &[Message<'_>]) -> Vec<u8> {
@@ -68,7 +68,7 @@ fn a_client_leaves_a_host_that_is_silent_or_breaks_the_protocol() {
         *bytes.last_mut().unwrap() = 0x77;
         bytes
     };
-    let stray = Message::Outcome { number: u64::MAX, index: u64::MAX / 2, outcome: b"?" };
+    let unknown_outcome = Message::Outcome { number: u64::MAX, index: u64::MAX / 2, outcome: b"?" };
     let cases = [
         ("silence", Vec::new()),
         ("silence behind an open session", open()),
@@ -82,7 +82,7 @@ fn a_client_leaves_a_host_that_is_silent_or_breaks_the_protocol() {
             frame(FrameKind::ClientAnswer, &[Message::Open { session: 0, applied: 0, payload_bytes_max: 1 }]),
         ),
         ("an end of no session", frame(FrameKind::ClientAnswer, &[Message::Expired])),
-        ("outcomes of nothing", [open(), frame(FrameKind::ClientAnswer, &[stray])].concat()),
+        ("outcomes of nothing", [open(), frame(FrameKind::ClientAnswer, &[unknown_outcome])].concat()),
     ];
     run(async {
         for (case, reply) in cases {
@@ -91,13 +91,13 @@ fn a_client_leaves_a_host_that_is_silent_or_breaks_the_protocol() {
             let server = tokio::task::spawn_local(serve(listener, reply));
             let cluster = Rc::new(Cluster::default());
             // The client may keep the session id that the bad host has invented.
-            cluster.living.borrow_mut().push(1);
+            cluster.live_sessions.borrow_mut().push(1);
             let good = Host::start(1, &cluster, NetworkOptions::default());
-            let mut options = options(vec![bad, at(&good)]);
+            let mut options = options(vec![bad, address_of_host(&good)]);
             options.dialling.silence_timeout = Duration::from_secs(1);
             let mut app = App::new(options);
             app.propose([1], None);
-            app.has_results(1).await;
+            app.wait_for_results(1).await;
             assert_eq!((cluster.payloads(), good.clients()), (payloads([1]), 1), "{case}");
             server.abort();
         }

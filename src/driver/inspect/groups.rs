@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{go_on, GroupReport, Report, READ_BYTES};
+use super::{replay_committed, GroupReport, Report, READ_BYTES};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{GroupTable, TableAction};
 use crate::engine::snapshot::Meta;
-use crate::engine::{GroupId, Opening, FIRST_GROUP};
+use crate::engine::{GroupId, InitialState, FIRST_GROUP};
 use crate::storage::disk::LogContents;
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::GroupState;
@@ -16,18 +16,18 @@ use crate::storage::GroupState;
 /// The kind and the name of a group.
 pub type GroupName = (String, String);
 
-/// The snapshots that the log names, by their groups.
+/// The snapshot to which each group's log refers.
 pub(super) type SnapshotsByGroup = BTreeMap<GroupId, (SnapshotName, Meta)>;
 
 impl Report {
     /// Reads all groups besides the first one. `table` is the first group's table of them. If a group has the name
-    /// `wanted`, the report then shows that group instead of the first one.
-    pub(super) fn read_others(
+    /// `selected`, the report then shows that group instead of the first one.
+    pub(super) fn read_other_groups(
         &mut self,
         log: &mut LogContents,
         mut snapshots: SnapshotsByGroup,
         table: &GroupTable,
-        wanted: Option<&GroupName>,
+        selected: Option<&GroupName>,
     ) {
         let groups = match self.replicated {
             // The log of a removed group may still be there: the next start deletes it.
@@ -37,19 +37,19 @@ impl Report {
         for group in groups {
             let (state, snapshot, info) = (log.groups.remove(&group), snapshots.remove(&group), table.get(group));
             let name = info.map(|info| (info.kind.clone(), info.name.clone()));
-            let name = name.or_else(|| created_by(log, group));
-            let is_here = self.node.as_ref().zip(info).is_none_or(|(node, info)| info.is_on(node.id));
-            let is_wanted = wanted.is_some() && wanted == name.as_ref();
+            let name = name.or_else(|| name_from_log(log, group));
+            let is_local = self.node.as_ref().zip(info).is_none_or(|(node, info)| info.has_replica_on(node.id));
+            let is_selected = selected.is_some() && selected == name.as_ref();
             let log_report = state.as_ref().map(|state| self.read_log(log, group, state));
             self.groups.push(GroupReport {
                 id: group,
                 name,
-                is_former: state.is_some() && !is_here,
+                is_former: state.is_some() && !is_local,
                 bounds: log_report.map(|log| (log.first_index, log.last_index)),
                 commit: state.as_ref().map(|state| state.hard_state.commit),
                 snapshot: snapshot.as_ref().map(|(name, _)| name.index),
             });
-            if is_wanted {
+            if is_selected {
                 self.group = Some(group);
                 self.hard_state = state.as_ref().map(|state| state.hard_state.clone());
                 self.snapshot_members = snapshot.as_ref().map(|(name, meta)| (name.index, meta.conf_state.clone()));
@@ -58,11 +58,11 @@ impl Report {
             }
             // A node that starts makes the same checks, except for a replica that has moved to another member.
             let (Some(state), Some(info), Some(record)) = (state, info, &self.node) else { continue };
-            if is_here && self.damage.is_empty() {
+            if is_local && self.damage.is_empty() {
                 let founders = info.founders.iter().map(|founder| (*founder, 0)).collect();
-                let opening = Opening { group, state, snapshot, durable: None, is_fresh: false };
-                match go_on(record, &founders, opening, log.reader.clone()) {
-                    Ok(replicated) if is_wanted => self.replicated = Some(replicated),
+                let opening = InitialState { group, state, snapshot, durable: None, is_new_cluster: false };
+                match replay_committed(record, &founders, opening, log.reader.clone()) {
+                    Ok(replicated) if is_selected => self.replicated = Some(replicated),
                     Ok(_) => {}
                     Err(error) => self.damage.push(error),
                 }
@@ -73,12 +73,12 @@ impl Report {
 
 /// Returns a group's name from the entry that created the group (rule G1); `None` if the first group's log does not
 /// have that entry any more, or if it cannot be read.
-fn created_by(log: &LogContents, group: GroupId) -> Option<GroupName> {
-    let is_there = |first: &GroupState| group > first.truncated.0 && group <= first.last_index;
-    log.groups.get(&FIRST_GROUP).filter(|first| is_there(first))?;
+fn name_from_log(log: &LogContents, group: GroupId) -> Option<GroupName> {
+    let has_entry = |first: &GroupState| group > first.truncated.0 && group <= first.last_index;
+    log.groups.get(&FIRST_GROUP).filter(|first| has_entry(first))?;
     let entries = log.reader.entries(FIRST_GROUP, group, group.saturating_add(1), READ_BYTES).ok()?;
     let data = entries.into_iter().next()?.data;
-    let command = Command::from_bytes(data).ok().filter(|command| CommandKind::Group.is_of(command.as_bytes()))?;
+    let command = Command::from_bytes(data).ok().filter(|command| CommandKind::Group.is_kind_of(command.as_bytes()))?;
     match TableAction::decode(command.payload())? {
         TableAction::Create { kind, name, .. } => Some((kind, name)),
         _ => None,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use raft::eraftpb::{ConfState, HardState};
 
 use super::GroupName;
-use crate::engine::{GroupId, Replicated};
+use crate::engine::{GroupId, ReplicatedState};
 use crate::node::identity::NodeRecord;
 use crate::storage::disk::GuardView;
 use crate::storage::snapshot::FileView;
@@ -29,16 +29,16 @@ pub struct Report {
     pub hard_state: Option<HardState>,
     /// The group's log.
     pub log: Option<LogReport>,
-    /// The index and the voters and learners of the snapshot that the log names.
+    /// The index, the voters and the learners of the snapshot to which the log refers.
     pub snapshot_members: Option<(u64, ConfState)>,
     /// The replicated state at the last entry that this directory knows to be committed; `None` before the cluster is
     /// formed, or if a node could not continue from the log.
-    pub replicated: Option<Replicated>,
+    pub replicated: Option<ReplicatedState>,
     /// The snapshot files of [`Self::group`]; those of all groups if that is `None`.
     pub snapshots: Vec<FileView>,
-    /// The tail guard: a file that records what was synced (rule D3).
+    /// The guard file, which records how much of the log was synced (rule D3).
     pub guard: Option<GuardReport>,
-    /// Why a node would refuse to continue from this directory, in the words of its errors; empty if it would not.
+    /// The errors with which a node would refuse to start from this directory; empty if it would start.
     pub damage: Vec<String>,
 }
 
@@ -56,7 +56,7 @@ pub struct GroupReport {
     pub bounds: Option<(u64, u64)>,
     /// The stored commit index.
     pub commit: Option<u64>,
-    /// The index of the snapshot that its log names.
+    /// The index of the snapshot to which the group's log refers.
     pub snapshot: Option<u64>,
 }
 
@@ -96,11 +96,11 @@ pub struct EntryCounts {
     pub unknown: u64,
 }
 
-/// The tail guard, and the end of the log to compare it with (rule D3).
+/// The guard file, and the actual end of the log for comparison (rule D3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GuardReport {
-    /// The contents of the tail guard.
+    /// The contents of the guard file.
     pub guard: GuardView,
     /// The number of the last batch that could be read from the log; `None` if there is no log.
-    pub found: Option<u64>,
+    pub found_batch: Option<u64>,
 }

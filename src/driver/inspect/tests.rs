@@ -13,10 +13,10 @@ use crate::driver::tests::options;
 use crate::driver::Listen;
 use crate::engine::command::Command;
 use crate::engine::group_table::TableAction;
-use crate::engine::{SessionFigures, BOOTSTRAP};
+use crate::engine::{SessionStatus, BOOTSTRAP};
 use crate::node::identity::StartNonces;
-use crate::storage::snapshot::{FileState, Form, Head, SnapshotName};
-use crate::storage::{GroupWrite, Opened, WriteBatch};
+use crate::storage::snapshot::{FileState, Head, SnapshotForm, SnapshotName};
+use crate::storage::{GroupWrite, OpenLog, WriteBatch};
 
 const ID: u64 = 3;
 const IDENTITY: u128 = 0xabc;
@@ -29,15 +29,15 @@ fn record(stage: FormationStage) -> NodeRecord {
         identity: IDENTITY,
         boot: 4,
         nonce: 9,
-        earlier: Vec::new(),
+        earlier_nonces: Vec::new(),
         found_batches: Vec::new(),
         stage,
         peers,
-        reached: BTreeMap::new(),
+        reached_addresses: BTreeMap::new(),
     }
 }
 
-fn formed() -> NodeRecord {
+fn formed_record() -> NodeRecord {
     record(FormationStage::Formed([(1, 7), (2, 8), (ID, IDENTITY)].into()))
 }
 
@@ -66,34 +66,34 @@ fn batch(record: &NodeRecord, groups: Vec<GroupWrite>) -> WriteBatch {
 }
 
 /// Writes a snapshot of entry 4, and returns the record that names it.
-fn snapshot(opened: &Opened) -> (Vec<u8>, Vec<u8>) {
+fn snapshot(opened: &OpenLog) -> (Vec<u8>, Vec<u8>) {
     let conf_state = ConfState { voters: vec![1, 2, ID], learners: vec![9], ..Default::default() };
     let meta = Meta { conf_state, timestamp_ns: 4000, ..Default::default() }.encode();
-    let head = Head { group: FIRST_GROUP, index: 4, term: 2, form: Form::Bytes, meta };
+    let head = Head { group: FIRST_GROUP, index: 4, term: 2, form: SnapshotForm::Bytes, meta };
     let mut writer = opened.snapshots.create(&head).unwrap();
     writer.write_chunk(b"state").unwrap();
-    (snapshot::RECORD.to_vec(), writer.finish().unwrap().name().encode_to_vec())
+    (snapshot::SNAPSHOT_RECORD_KEY.to_vec(), writer.finish().unwrap().name().encode_to_vec())
 }
 
 /// Creates a data directory with the contents that `write` writes.
-fn directory(write: impl FnOnce(&mut Opened)) -> tempfile::TempDir {
+fn directory(write: impl FnOnce(&mut OpenLog)) -> tempfile::TempDir {
     let home = tempfile::tempdir().unwrap();
     let mut opened = disk::open(&home.path().join(ID.to_string())).unwrap();
     write(&mut opened);
     home
 }
 
-fn seen(home: &tempfile::TempDir) -> Report {
+fn report_of(home: &tempfile::TempDir) -> Report {
     inspect(&home.path().join(ID.to_string()), None).unwrap()
 }
 
 /// Returns the error of a node that is started there; `None` if it continues.
-fn refused(home: &tempfile::TempDir) -> Option<String> {
+fn start_error(home: &tempfile::TempDir) -> Option<String> {
     let members = [1, 2, ID].map(|id| (id, format!("127.0.0.1:{id}"))).into();
     let options = options(ID, &members, Listen::Address(String::new()), Some(home.path()));
     let opened = disk::open(options.data_dir.as_ref().unwrap()).unwrap();
-    let drawn = StartNonces { identity: 0, nonce: 0, seed: 0 };
-    let mut engine = match resume(&options, opened, &drawn) {
+    let nonces = StartNonces { identity: 0, nonce: 0, seed: 0 };
+    let mut engine = match resume(&options, opened, &nonces) {
         Ok(resumed) => resumed.engine,
         Err(error) => return Some(error.to_string()),
     };
@@ -108,10 +108,10 @@ fn refused(home: &tempfile::TempDir) -> Option<String> {
 
 #[test]
 fn a_directory_is_shown_up_to_its_commit_index() {
-    let home = directory(|opened| opened.writer.write(batch(&formed(), vec![group()])).unwrap());
-    let report = seen(&home);
+    let home = directory(|opened| opened.writer.write(batch(&formed_record(), vec![group()])).unwrap());
+    let report = report_of(&home);
     assert_eq!(report.damage, Vec::<String>::new());
-    assert_eq!((report.node, report.format, report.is_locked), (Some(formed()), Some(1), false));
+    assert_eq!((report.node, report.format, report.is_locked), (Some(formed_record()), Some(1), false));
     assert_eq!(report.hard_state, group().hard_state);
     let log = report.log.unwrap();
     assert_eq!((log.first_index, log.last_index, log.truncated_term, log.last_term), (2, 6, 1, 2));
@@ -119,32 +119,35 @@ fn a_directory_is_shown_up_to_its_commit_index() {
     let replicated = report.replicated.unwrap();
     assert_eq!((replicated.index, replicated.timestamp_ns), (5, 5000));
     assert_eq!(replicated.conf_state.voters, [1, 2, ID]);
-    assert_eq!(replicated.sessions.figures(), [SessionFigures { origin: ID, boot: 4, floor: 1, applied_ahead: 2 }]);
+    assert_eq!(replicated.sessions.statuses(), [SessionStatus { origin: ID, boot: 4, floor: 1, applied_ahead: 2 }]);
     let guard = report.guard.unwrap();
-    assert_eq!(Some(guard.guard.sequence), guard.found);
-    assert_eq!(refused(&home), None);
+    assert_eq!(Some(guard.guard.sequence), guard.found_batch);
+    assert_eq!(start_error(&home), None);
 }
 
 #[test]
 fn a_directory_is_shown_from_its_snapshot_on() {
     let home = directory(|opened| {
         let record = snapshot(opened);
-        opened.writer.write(batch(&formed(), vec![GroupWrite { records: vec![record], ..group() }])).unwrap();
+        opened.writer.write(batch(&formed_record(), vec![GroupWrite { records: vec![record], ..group() }])).unwrap();
         let truncated = GroupWrite { group: FIRST_GROUP, truncated: Some((4, 2)), ..Default::default() };
-        opened.writer.write(batch(&formed(), vec![truncated])).unwrap();
+        opened.writer.write(batch(&formed_record(), vec![truncated])).unwrap();
         // A snapshot that is being received from another node.
         let name = SnapshotName { group: FIRST_GROUP, index: 9, term: 3, bytes: 200, checksum: 5 };
         opened.snapshots.receive(&name).unwrap().write(b"aiosnaps").unwrap();
     });
-    let report = seen(&home);
+    let report = report_of(&home);
     assert_eq!(report.damage, Vec::<String>::new());
     let (index, members) = report.snapshot_members.unwrap();
     assert_eq!((index, members.learners), (4, vec![9]));
     let replicated = report.replicated.unwrap();
     assert_eq!((replicated.index, replicated.timestamp_ns, replicated.conf_state.learners), (5, 5000, vec![9]));
-    let files = report.snapshots.iter().map(|file| (file.state, file.index, file.is_named, file.problem.is_none()));
-    assert_eq!(files.collect::<Vec<_>>(), [(FileState::Whole, 4, true, true), (FileState::Receiving, 9, false, true)]);
-    assert_eq!(refused(&home), None);
+    let files = report.snapshots.iter().map(|file| (file.state, file.index, file.is_in_use, file.problem.is_none()));
+    assert_eq!(
+        files.collect::<Vec<_>>(),
+        [(FileState::Complete, 4, true, true), (FileState::Receiving, 9, false, true)]
+    );
+    assert_eq!(start_error(&home), None);
 }
 
 #[test]
@@ -156,73 +159,76 @@ fn before_the_cluster_is_formed_nothing_is_replicated() {
             let group = GroupWrite { entries, hard_state, ..group() };
             opened.writer.write(batch(&record(stage.clone()), vec![group])).unwrap();
         });
-        let report = seen(&home);
+        let report = report_of(&home);
         assert_eq!((report.damage.len(), report.replicated), (0, None));
         assert_eq!(report.node.map(|node| node.stage), Some(stage));
         assert_eq!(report.log.map(|log| (log.first_index, log.last_index)), Some((2, 1)));
-        assert_eq!(refused(&home), None);
+        assert_eq!(start_error(&home), None);
     }
 }
 
-/// Writes something that no node would write.
-type Damage = (&'static str, fn(&mut Opened));
+/// A kind of damage: its description, and a function that writes it.
+type Damage = (&'static str, fn(&mut OpenLog));
 
 #[test]
-fn what_prevents_a_start_is_reported_as_by_the_node() {
+fn damage_is_reported_with_the_error_of_a_starting_node() {
     let damages: [Damage; 9] = [
         ("its record", |opened| {
-            let mut batch = batch(&formed(), vec![group()]);
+            let mut batch = batch(&formed_record(), vec![group()]);
             batch.node_records[0].1.push(7);
             opened.writer.write(batch).unwrap();
         }),
-        ("its log", |opened| opened.writer.write(batch(&formed(), Vec::new())).unwrap()),
+        ("its log", |opened| opened.writer.write(batch(&formed_record(), Vec::new())).unwrap()),
         ("committed entries", |opened| {
             let hard_state = Some(HardState { term: 3, vote: 2, commit: 50 });
-            opened.writer.write(batch(&formed(), vec![GroupWrite { hard_state, ..group() }])).unwrap();
+            opened.writer.write(batch(&formed_record(), vec![GroupWrite { hard_state, ..group() }])).unwrap();
         }),
         ("the snapshot before the log", |opened| {
             let entries = vec![command(5, 4, 2)];
             opened
                 .writer
-                .write(batch(&formed(), vec![GroupWrite { truncated: Some((4, 2)), entries, ..group() }]))
+                .write(batch(&formed_record(), vec![GroupWrite { truncated: Some((4, 2)), entries, ..group() }]))
                 .unwrap();
         }),
         ("the snapshot's name", |opened| {
-            let records = vec![(snapshot::RECORD.to_vec(), b"what".to_vec())];
-            opened.writer.write(batch(&formed(), vec![GroupWrite { records, ..group() }])).unwrap();
+            let records = vec![(snapshot::SNAPSHOT_RECORD_KEY.to_vec(), b"what".to_vec())];
+            opened.writer.write(batch(&formed_record(), vec![GroupWrite { records, ..group() }])).unwrap();
         }),
         ("the snapshot's file", |opened| {
             let record = snapshot(opened);
             let name = SnapshotName::decode(record.1.as_slice()).unwrap();
-            opened.writer.write(batch(&formed(), vec![GroupWrite { records: vec![record], ..group() }])).unwrap();
+            opened
+                .writer
+                .write(batch(&formed_record(), vec![GroupWrite { records: vec![record], ..group() }]))
+                .unwrap();
             // A snapshot that was finished since the start is kept until the log has named it. So the first call names
             // the file, and only the second one removes it.
             opened.snapshots.retain(&[name]).unwrap();
             opened.snapshots.retain(&[]).unwrap();
         }),
         ("the engine's part of the snapshot", |opened| {
-            let head = Head { group: FIRST_GROUP, index: 4, term: 2, form: Form::Bytes, meta: vec![0xff] };
+            let head = Head { group: FIRST_GROUP, index: 4, term: 2, form: SnapshotForm::Bytes, meta: vec![0xff] };
             let file = opened.snapshots.create(&head).unwrap().finish().unwrap();
-            let records = vec![(snapshot::RECORD.to_vec(), file.name().encode_to_vec())];
-            opened.writer.write(batch(&formed(), vec![GroupWrite { records, ..group() }])).unwrap();
+            let records = vec![(snapshot::SNAPSHOT_RECORD_KEY.to_vec(), file.name().encode_to_vec())];
+            opened.writer.write(batch(&formed_record(), vec![GroupWrite { records, ..group() }])).unwrap();
         }),
         ("a command", |opened| {
             let mut group = group();
             group.entries[1].data[0] = 9;
-            opened.writer.write(batch(&formed(), vec![group])).unwrap();
+            opened.writer.write(batch(&formed_record(), vec![group])).unwrap();
         }),
         ("its own past", |opened| {
             let mut group = group();
             group.entries[1] = command(3, 6, 1);
-            opened.writer.write(batch(&formed(), vec![group])).unwrap();
+            opened.writer.write(batch(&formed_record(), vec![group])).unwrap();
         }),
     ];
     for (what, write) in damages {
         let home = directory(write);
-        let report = seen(&home);
-        let refused = refused(&home);
-        assert!(refused.is_some(), "{what}");
-        assert_eq!(report.damage.first(), refused.as_ref(), "{what}");
+        let report = report_of(&home);
+        let start_error = start_error(&home);
+        assert!(start_error.is_some(), "{what}");
+        assert_eq!(report.damage.first(), start_error.as_ref(), "{what}");
         assert_eq!(report.replicated, None, "{what}");
     }
 }
@@ -231,14 +237,14 @@ fn what_prevents_a_start_is_reported_as_by_the_node() {
 fn a_chunk_that_cannot_be_restored_is_damage() {
     let home = directory(|opened| {
         let record = snapshot(opened);
-        opened.writer.write(batch(&formed(), vec![GroupWrite { records: vec![record], ..group() }])).unwrap();
+        opened.writer.write(batch(&formed_record(), vec![GroupWrite { records: vec![record], ..group() }])).unwrap();
     });
-    let file = only_file(&home.path().join(ID.to_string()).join(disk::SNAPSHOTS));
+    let file = only_file(&home.path().join(ID.to_string()).join(disk::SNAPSHOTS_DIR));
     let mut bytes = fs::read(&file).unwrap();
     let at = bytes.windows(5).position(|part| part == b"state").unwrap();
     bytes[at] ^= 1;
     fs::write(&file, bytes).unwrap();
-    let report = seen(&home);
+    let report = report_of(&home);
     assert!(report.damage.len() == 1 && report.damage[0].contains("checksum"), "{:?}", report.damage);
     assert_eq!(report.snapshots[0].problem.as_ref(), report.damage.first());
 }
@@ -251,8 +257,8 @@ fn only_file(dir: &Path) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_group_is_named_although_its_creation_is_not_noted_as_committed_and_its_log_is_checked() {
-    for (commit, is_sound) in [(2, true), (50, false)] {
+fn a_group_created_after_the_stored_commit_index_is_listed_and_its_log_is_checked() {
+    for (commit, is_intact) in [(2, true), (50, false)] {
         let home = directory(|opened| {
             let name = TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 };
             let mut create = Command::of(CommandKind::Group, &name.encode());
@@ -263,16 +269,16 @@ fn a_group_is_named_although_its_creation_is_not_noted_as_committed_and_its_log_
             first.entries[4].data = create.into_bytes();
             let hard_state = Some(HardState { term: 2, vote: 0, commit });
             let lobby = GroupWrite { group: 6, entries: vec![no_op(2), no_op(3)], hard_state, ..group() };
-            opened.writer.write(batch(&formed(), vec![first, lobby])).unwrap();
+            opened.writer.write(batch(&formed_record(), vec![first, lobby])).unwrap();
         });
         let wanted = ("rooms".to_owned(), "lobby".to_owned());
         for wanted in [None, Some(&wanted)] {
             let report = inspect(&home.path().join(ID.to_string()), wanted).unwrap();
             let groups = report.groups.iter().map(|it| (it.id, it.name.clone(), it.bounds)).collect::<Vec<_>>();
             assert_eq!(groups, [(6, Some(("rooms".to_owned(), "lobby".to_owned())), Some((2, 3)))]);
-            assert_eq!(report.damage.is_empty(), is_sound, "{:?}", report.damage);
+            assert_eq!(report.damage.is_empty(), is_intact, "{:?}", report.damage);
             let index = report.replicated.map(|replicated| replicated.index);
-            assert_eq!(index, if wanted.is_none() { Some(6) } else { is_sound.then_some(2) });
+            assert_eq!(index, if wanted.is_none() { Some(6) } else { is_intact.then_some(2) });
         }
     }
 }
@@ -281,8 +287,8 @@ fn a_group_is_named_although_its_creation_is_not_noted_as_committed_and_its_log_
 fn a_running_nodes_directory_can_be_shown() {
     let home = tempfile::tempdir().unwrap();
     let mut opened = disk::open(&home.path().join(ID.to_string())).unwrap();
-    opened.writer.write(batch(&formed(), vec![group()])).unwrap();
-    let report = seen(&home);
+    opened.writer.write(batch(&formed_record(), vec![group()])).unwrap();
+    let report = report_of(&home);
     assert!(report.is_locked && report.damage.is_empty(), "{:?}", report.damage);
     assert_eq!(report.replicated.map(|replicated| replicated.index), Some(5));
 }

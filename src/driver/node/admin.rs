@@ -16,12 +16,12 @@ use crate::engine::coordination::{self, HeldClaim};
 use crate::engine::formation::Identity;
 use crate::engine::membership::{decode_changes, is_guarded, Change, Metadata};
 use crate::engine::{membership, CallEnd, Failure, GroupId, NodeId, Token, FIRST_GROUP};
-use crate::node::initiative::{runs_under, NAME};
-use crate::port::{Ended, PeerStatus, DRIVER_TOKEN};
+use crate::node::auto_changes::{running_member_named, NAME_KEY};
+use crate::port::{Exclusion, PeerStatus, DRIVER_TOKEN};
 use crate::transport::admin::clients::{ClientConnection, ClientList, ListedClient};
 use crate::transport::admin::messages::{
-    AdminAsk, AdminRequest, Answer, Changed, GroupPiece, Join, Joined, ListedPeer, Member, MemberList, Problem,
-    ProblemKind, Release, Response, Status, Wanted,
+    AdminOperation, AdminRequest, Answer, Changed, GroupPiece, Join, Joined, ListLocks, ListedPeer, Member, MemberList,
+    Problem, ProblemKind, Release, Response, Status,
 };
 
 /// Where an answer goes: a tool's connection, and its request.
@@ -35,42 +35,42 @@ struct Caller {
 /// Calls of tools that the engine is working on.
 #[derive(Debug, Default)]
 pub(super) struct AdminCalls {
-    begun: u64,
+    call_count: u64,
     callers: BTreeMap<Token, Caller>,
     /// Calls with which new nodes request to join.
-    joining: BTreeSet<Token>,
+    join_calls: BTreeSet<Token>,
     /// Calls whose only change is the removal of this node.
-    removing: BTreeSet<Token>,
+    self_removal_calls: BTreeSet<Token>,
     backups: Backups,
 }
 
 impl AdminCalls {
     fn begin(&mut self, caller: Caller) -> Token {
-        self.begun += 1;
-        let token = DRIVER_TOKEN | self.begun;
+        self.call_count += 1;
+        let token = DRIVER_TOKEN | self.call_count;
         self.callers.insert(token, caller);
         token
     }
 
     fn end(&mut self, token: Token) -> Option<Caller> {
-        self.joining.remove(&token);
-        self.removing.remove(&token);
+        self.join_calls.remove(&token);
+        self.self_removal_calls.remove(&token);
         self.backups.end(token);
         self.callers.remove(&token)
     }
 
-    /// A tool has disconnected. The engine continues what it has begun.
+    /// Forgets the calls of a tool that has disconnected. The engine still carries them out.
     pub fn forget(&mut self, connection: u64) {
         self.callers.retain(|_, caller| caller.connection != connection);
-        self.joining.retain(|token| self.callers.contains_key(token));
-        self.removing.retain(|token| self.callers.contains_key(token));
+        self.join_calls.retain(|token| self.callers.contains_key(token));
+        self.self_removal_calls.retain(|token| self.callers.contains_key(token));
         self.backups.forget(connection, |token| !self.callers.contains_key(&token));
     }
 }
 
 impl Driver {
     /// Handles a request of a tool.
-    pub(super) fn take_request(&mut self, connection: u64, request: AdminRequest) {
+    pub(super) fn handle_admin_request(&mut self, connection: u64, request: AdminRequest) {
         let AdminRequest { number, timeout_ms, ask } = request;
         let caller = Caller { connection, number };
         if self.node.is_closing() {
@@ -78,58 +78,60 @@ impl Driver {
         }
         let deadline_ns = clock::boottime_ns().saturating_add(timeout_ms.saturating_mul(1_000_000));
         let answer = match ask {
-            Some(AdminAsk::Status(())) => Ok(Answer::Status(Box::new(self.status_for_operators()))),
-            Some(AdminAsk::Members(())) => Ok(Answer::Members(self.members_for_operators())),
-            Some(AdminAsk::Clients(())) => Ok(Answer::Clients(self.clients_for_operators())),
-            Some(AdminAsk::Locks(Wanted { most, name })) => {
-                Ok(Answer::Locks(self.node.replica.locks_for_people(most, &name)))
+            Some(AdminOperation::Status(())) => Ok(Answer::Status(Box::new(self.status_for_operators()))),
+            Some(AdminOperation::Members(())) => Ok(Answer::Members(self.members_for_operators())),
+            Some(AdminOperation::Clients(())) => Ok(Answer::Clients(self.clients_for_operators())),
+            Some(AdminOperation::Locks(ListLocks { most, name })) => {
+                Ok(Answer::Locks(self.node.replica.list_locks(most, &name)))
             }
-            Some(AdminAsk::Groups(wanted)) => Ok(Answer::Groups(self.groups_for_operators(wanted))),
-            Some(AdminAsk::Snapshot(())) => return self.take_snapshot(caller, FIRST_GROUP, deadline_ns),
-            Some(AdminAsk::Backup(is_stale)) => return self.back_up(caller, is_stale, deadline_ns),
-            Some(AdminAsk::Piece(offset)) => {
+            Some(AdminOperation::Groups(query)) => Ok(Answer::Groups(self.groups_for_operators(query))),
+            Some(AdminOperation::Snapshot(())) => return self.take_snapshot(caller, FIRST_GROUP, deadline_ns),
+            Some(AdminOperation::Backup(is_stale)) => return self.back_up(caller, is_stale, deadline_ns),
+            Some(AdminOperation::Piece(offset)) => {
                 return self.read_backup(caller, &GroupPiece { group: FIRST_GROUP, offset })
             }
-            Some(AdminAsk::GroupBackup(wanted)) => return self.back_up_group(caller, &wanted, deadline_ns),
-            Some(AdminAsk::GroupPiece(wanted)) => return self.read_backup(caller, &wanted),
-            Some(AdminAsk::TransferLeader(to)) => return self.transfer(caller, FIRST_GROUP, to, deadline_ns),
-            Some(AdminAsk::Release(release)) => return self.release(caller, FIRST_GROUP, release, deadline_ns),
-            Some(AdminAsk::InGroup(request)) => return self.take_group_request(caller, request, deadline_ns),
-            Some(AdminAsk::Change(change)) => match self.check_changes(&change.encoded) {
+            Some(AdminOperation::GroupBackup(query)) => return self.back_up_group(caller, &query, deadline_ns),
+            Some(AdminOperation::GroupPiece(query)) => return self.read_backup(caller, &query),
+            Some(AdminOperation::TransferLeader(to)) => return self.transfer(caller, FIRST_GROUP, to, deadline_ns),
+            Some(AdminOperation::Release(release)) => return self.release(caller, FIRST_GROUP, release, deadline_ns),
+            Some(AdminOperation::InGroup(request)) => {
+                return self.handle_group_admin_request(caller, request, deadline_ns)
+            }
+            Some(AdminOperation::Change(change)) => match self.check_changes(&change.encoded) {
                 Ok(changes) => {
                     let is_guarded = is_guarded(&change.encoded);
                     tracing::info!(node = self.id, ?changes, is_guarded, "an operator changes the members");
                     let token = self.admin_calls.begin(caller);
                     if changes == [Change::Remove(self.id)] {
-                        self.admin_calls.removing.insert(token);
+                        self.admin_calls.self_removal_calls.insert(token);
                     }
                     return self.node.change_members(token, &changes, is_guarded, deadline_ns, &self.network);
                 }
                 Err(problem) => Err(problem),
             },
-            Some(AdminAsk::Join(join)) => match self.check_join(&join) {
+            Some(AdminOperation::Join(join)) => match self.check_join(&join) {
                 Ok(change) => {
                     tracing::info!(node = self.id, "{:?} at {} asks to join the cluster", join.name, join.address);
                     let token = self.admin_calls.begin(caller);
-                    self.admin_calls.joining.insert(token);
+                    self.admin_calls.join_calls.insert(token);
                     return self.node.change_members(token, &[change], false, deadline_ns, &self.network);
                 }
                 Err(problem) => Err(problem),
             },
-            None => Err(self.unknown_request()),
+            None => Err(self.unsupported_request_problem()),
         };
         self.answer(caller, answer);
     }
 
     /// Decodes membership changes. Refuses those that an operator may not make in a running cluster.
     fn check_changes(&self, encoded: &[u8]) -> Result<Vec<Change>, Problem> {
-        let changes = decode_changes(encoded).ok_or_else(|| self.unknown_request())?;
+        let changes = decode_changes(encoded).ok_or_else(|| self.unsupported_request_problem())?;
         let reason = changes.iter().find_map(|change| match change {
             // Only `aioraft recover` makes this change, in a data directory that no node has open.
             Change::Recover(_) => {
                 Some("a running cluster cannot be recovered: stop this node, and call `aioraft recover`")
             }
-            Change::Withdraw(_) | Change::Follow(_) => {
+            Change::Withdraw(_) | Change::PlacementVersion(_) => {
                 Some("only nodes make this change, and only in groups other than the first one")
             }
             _ => None,
@@ -147,7 +149,7 @@ impl Driver {
 
     /// Transfers the leadership of a group to node `to`; 0 means the voter with the most entries.
     fn transfer(&mut self, caller: Caller, group: GroupId, to: NodeId, deadline_ns: u64) {
-        if let Some(problem) = self.elsewhere(group) {
+        if let Some(problem) = self.not_leader_problem(group) {
             return self.answer(caller, Err(problem));
         }
         tracing::info!(node = self.id, group, to, "an operator asks for another leader");
@@ -158,7 +160,7 @@ impl Driver {
     }
 
     fn release(&mut self, caller: Caller, group: GroupId, release: Release, deadline_ns: u64) {
-        let command = match self.releasing(group, &release) {
+        let command = match self.release_command(group, &release) {
             Ok(command) => command,
             Err(problem) => return self.answer(caller, Err(problem)),
         };
@@ -176,12 +178,19 @@ impl Driver {
     ///
     /// Refuses if the lock has been held for less than its time to live. The holder detects a loss by watching its
     /// claim, and begins to watch only at its first renewal, after a third of the time to live (rule L1).
-    fn releasing(&self, group: GroupId, Release { name, token, with_others }: &Release) -> Result<Command, Problem> {
+    fn release_command(
+        &self,
+        group: GroupId,
+        Release { name, token, with_others }: &Release,
+    ) -> Result<Command, Problem> {
         let refused = |reason| Err(Problem::new(ProblemKind::Refused, reason));
         let Some(replica) = self.replica(group) else { return refused("the group was removed".into()) };
         let engine = &replica.engine;
-        let held =
-            engine.coordination().held(usize::MAX, Some(name)).into_iter().find(|held| held.holder.token == *token);
+        let held = engine
+            .coordination()
+            .list_held(usize::MAX, Some(name))
+            .into_iter()
+            .find(|held| held.holder.token == *token);
         let Some(HeldClaim { holder, since_ns, .. }) = held else {
             return refused(format!("{name:?} is not held with token {token} any more"));
         };
@@ -196,7 +205,7 @@ impl Driver {
         }
         let (me, owner) = (self.id, holder.owner);
         if owner & CLIENT_BIT != 0 {
-            let others = engine.coordination().claims_of(owner).saturating_sub(1);
+            let others = engine.coordination().claim_count(owner).saturating_sub(1);
             if others > 0 && !with_others {
                 return refused(format!(
                     "the client that holds {name:?} holds or waits for {others} more, and would lose all of them \
@@ -216,14 +225,14 @@ impl Driver {
         Err(Problem { leader: owner, leader_address, ..Problem::new(ProblemKind::NotLeader, reason) })
     }
 
-    fn unknown_request(&self) -> Problem {
+    fn unsupported_request_problem(&self) -> Problem {
         let (me, version) = (self.id, env!("CARGO_PKG_VERSION"));
         let reason = format!("node {me} runs aioraft {version}, which does not know this request: upgrade it");
         Problem::new(ProblemKind::Unsupported, reason)
     }
 
-    /// Returns the change that adds a new node. Refuses the name of a running member. If a member that does not run has
-    /// the name, the new node replaces it on becoming a voter.
+    /// Returns the change that adds a new node. Refuses the name of a running member. If a stopped member has that
+    /// name, the new node replaces that member when it becomes a voter.
     fn check_join(&self, join: &Join) -> Result<Change, Problem> {
         let members = self.node.members.borrow();
         if !members.formation.is_formed() {
@@ -234,8 +243,8 @@ impl Driver {
             let reason = "a joining node must send its name, its address and the identity of its data directory";
             return Err(Problem::new(ProblemKind::Refused, reason));
         }
-        let runs = |id| id == self.id || self.network.connected(id);
-        if let Some(id) = runs_under(&join.name, identity, members.formation.membership(), runs) {
+        let is_running = |id| id == self.id || self.network.is_connected(id);
+        if let Some(id) = running_member_named(&join.name, identity, members.formation.membership(), is_running) {
             let reason = format!(
                 "node {id} runs under the name {:?}: stop it first, or give the new node another name",
                 join.name
@@ -243,22 +252,22 @@ impl Driver {
             return Err(Problem::new(ProblemKind::Refused, reason));
         }
         let mut metadata: Metadata = join.metadata.clone();
-        metadata.insert(NAME.into(), join.name.clone());
+        metadata.insert(NAME_KEY.into(), join.name.clone());
         let address = join.address.clone();
-        let member = membership::Member { identity, address, metadata, seeks_vote: true, ..Default::default() };
+        let member = membership::Member { identity, address, metadata, auto_promote: true, ..Default::default() };
         Ok(Change::AddLearner { id: 0, member })
     }
 
-    fn joined(&self, id: NodeId) -> Joined {
+    fn join_answer(&self, id: NodeId) -> Joined {
         let members = self.node.replica.engine.membership().members.keys().filter(|member| **member != id);
-        let reached = members.map(|id| (*id, self.address_of(*id))).filter(|(_, address)| !address.is_empty());
-        Joined { id, members: reached.collect() }
+        let addresses = members.map(|id| (*id, self.address_of(*id))).filter(|(_, address)| !address.is_empty());
+        Joined { id, members: addresses.collect() }
     }
 
     /// Returns an error that names the leader of a group, for a request that only the leader can carry out; `None` if
     /// this node leads it.
-    fn elsewhere(&self, group: GroupId) -> Option<Problem> {
-        let (me, what) = (self.id, self.log_name(group));
+    fn not_leader_problem(&self, group: GroupId) -> Option<Problem> {
+        let (me, what) = (self.id, self.group_label(group));
         match self.replica(group).and_then(|replica| replica.engine.leader().0) {
             Some(leader) if leader == me => None,
             Some(leader) => {
@@ -278,8 +287,8 @@ impl Driver {
 
     /// Answers a tool whose call has ended.
     pub(super) fn answer_tool(&mut self, token: Token, end: CallEnd) {
-        // What the tool does next may depend on the status.
-        self.reported.is_old = true;
+        // Mark the status as outdated, because the tool's next step may depend on it.
+        self.reported.is_stale = true;
         let answer = match end {
             CallEnd::Barrier(index) => return self.back_up_from(token, index),
             CallEnd::Snapshot(index) => match self.admin_calls.backups.end(token) {
@@ -291,13 +300,13 @@ impl Driver {
                 }
                 None => Ok(Answer::Snapshot(index)),
             },
-            CallEnd::Transferred(leader) => Ok(Answer::Leads(leader)),
+            CallEnd::Transferred(leader) => Ok(Answer::LeaderTransferred(leader)),
             CallEnd::Changed { index, ids } => match ids.first() {
-                Some(id) if self.admin_calls.joining.contains(&token) => Ok(Answer::Joined(self.joined(*id))),
+                Some(id) if self.admin_calls.join_calls.contains(&token) => Ok(Answer::Joined(self.join_answer(*id))),
                 _ => Ok(Answer::Changed(Changed { index, ids })),
             },
             CallEnd::Answered { .. } => Ok(Answer::Released(())),
-            CallEnd::Failed(failure) => Err(problem(failure)),
+            CallEnd::Failed(failure) => Err(failure_to_problem(failure)),
         };
         // There is no caller if the tool has disconnected.
         if let Some(caller) = self.admin_calls.end(token) {
@@ -308,9 +317,9 @@ impl Driver {
     /// Answers all tools, because this node no longer belongs to the cluster and may never see the results of their
     /// calls. A call that asked only for the removal of this node has succeeded, even if this node has learned of its
     /// removal from a peer and has not applied the change.
-    pub(super) fn answer_all_tools(&mut self, ended: Ended) {
+    pub(super) fn answer_all_tools(&mut self, ended: Exclusion) {
         for (token, caller) in std::mem::take(&mut self.admin_calls.callers) {
-            let is_done = ended == Ended::Removed && self.admin_calls.removing.contains(&token);
+            let is_done = ended == Exclusion::Removed && self.admin_calls.self_removal_calls.contains(&token);
             let answer = match is_done {
                 true => Ok(Answer::Changed(Changed {
                     index: self.node.replica.engine.membership().version,
@@ -361,7 +370,7 @@ impl Driver {
             fsync_last_ns: status.fsync_last_ns,
             fsync_max_ns: status.fsync_max_ns,
             log_bytes: status.log_bytes,
-            peers: status.peers.into_iter().map(peer).collect(),
+            peers: status.peers.into_iter().map(listed_peer).collect(),
             lists_locks: true,
             difference: status.difference,
             groups: status.groups,
@@ -399,7 +408,7 @@ impl Driver {
         });
         let (mut connections, now_ns) =
             (connections.collect::<BTreeMap<_, _>>(), self.node.replica.engine.status().timestamp_ns);
-        let sessions = self.node.replica.engine.clients().renewed().map(|(session, renewed_ns)| ListedClient {
+        let sessions = self.node.replica.engine.clients().renewal_times().map(|(session, renewed_ns)| ListedClient {
             session,
             silent_ns: now_ns.saturating_sub(renewed_ns),
             connection: connections.remove(&session),
@@ -415,7 +424,7 @@ impl Driver {
             votes: conf.voters.contains(id) || conf.voters_outgoing.contains(id),
             identity: if member.identity == 0 { Vec::new() } else { member.identity.to_be_bytes().to_vec() },
             metadata: member.metadata.clone(),
-            connected: *id == self.id || self.network.connected(*id),
+            connected: *id == self.id || self.network.is_connected(*id),
         };
         let membership = self.node.replica.engine.membership();
         MemberList {
@@ -426,13 +435,13 @@ impl Driver {
     }
 }
 
-fn peer(status: PeerStatus) -> ListedPeer {
+fn listed_peer(status: PeerStatus) -> ListedPeer {
     let PeerStatus { id, address, connected, trouble, matched, state, .. } = status;
     ListedPeer { id, address, connected, trouble, matched, state: state.map(str::to_owned) }
 }
 
 /// Returns the error that a tool gets for a failed call.
-fn problem(failure: Failure) -> Problem {
+fn failure_to_problem(failure: Failure) -> Problem {
     let (kind, reason) = match failure {
         Failure::TimedOutUnsent { reason } => (ProblemKind::TimedOut, format!("it was not done in time: {reason}")),
         Failure::TimedOut => {
@@ -466,7 +475,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_of_a_tool_that_left_are_forgotten_and_tokens_are_never_an_applications() {
+    fn calls_of_a_disconnected_tool_are_forgotten_and_all_tokens_have_the_driver_bit() {
         let mut calls = AdminCalls::default();
         let caller = |connection| Caller { connection, number: 1 };
         let (one, two) = (calls.begin(caller(1)), calls.begin(caller(2)));

@@ -8,35 +8,35 @@ use tokio::task::JoinSet;
 use crate::driver::capture::Captures;
 use crate::driver::persister::Persister;
 use crate::engine::NodeId;
-use crate::node::Task;
+use crate::node::WriteTask;
 use crate::storage::snapshot::{SnapshotName, SnapshotStore};
-use crate::storage::{LogFigures, StorageError};
+use crate::storage::{LogStats, StorageError};
 
 pub(super) struct DataDir {
     pub persister: Persister,
-    /// What to write in this round, before its messages are sent.
-    pub tasks: Vec<Task>,
-    /// Figures of the log after the last write.
-    pub figures: LogFigures,
+    /// The log writes of this round, which go to the persist thread before its messages are sent.
+    pub tasks: Vec<WriteTask>,
+    /// The log's statistics after the last write.
+    pub figures: LogStats,
     pub snapshots: Arc<dyn SnapshotStore>,
     /// Snapshots of the application that are being written to files.
     pub captures: Captures,
     /// Threads that remove files.
     pub removals: JoinSet<()>,
-    in_use: Arc<InUse>,
+    in_use: Arc<SnapshotsInUse>,
 }
 
 /// The snapshots whose files must stay. The threads that remove all other files start in any order, and an outdated
 /// list lacks the newest snapshots. So each thread takes the newest list, and only one thread at a time removes files.
 #[derive(Default)]
-struct InUse {
-    turn: Mutex<()>,
+struct SnapshotsInUse {
+    removal_lock: Mutex<()>,
     newest: Mutex<Option<Vec<SnapshotName>>>,
 }
 
-impl InUse {
+impl SnapshotsInUse {
     fn remove_others(&self, store: &dyn SnapshotStore) -> Result<(), StorageError> {
-        let _turn = self.turn.lock();
+        let _guard = self.removal_lock.lock();
         // The driver locks `newest` too, so it must be free while files are removed.
         let names = self.newest.lock().take();
         names.map_or(Ok(()), |names| store.retain(&names))
@@ -45,7 +45,7 @@ impl InUse {
 
 impl DataDir {
     pub fn new(persister: Persister, snapshots: Arc<dyn SnapshotStore>, captures: Captures) -> Self {
-        let (tasks, figures, removals) = (Vec::new(), LogFigures::default(), JoinSet::new());
+        let (tasks, figures, removals) = (Vec::new(), LogStats::default(), JoinSet::new());
         Self { persister, tasks, figures, snapshots, captures, removals, in_use: Arc::default() }
     }
 
@@ -54,12 +54,12 @@ impl DataDir {
         self.persister.write(&mut self.tasks);
     }
 
-    /// Removes the files of all snapshots except those in `but`. This can take long, so another thread does it. A
+    /// Removes the files of all snapshots except those in `keep`. This can take long, so another thread does it. A
     /// failure is only logged.
-    pub fn remove_snapshots(&mut self, node: NodeId, but: Vec<SnapshotName>) {
+    pub fn remove_snapshots(&mut self, node: NodeId, keep: Vec<SnapshotName>) {
         let (store, in_use) = (self.snapshots.clone(), Arc::clone(&self.in_use));
         while self.removals.try_join_next().is_some() {}
-        if in_use.newest.lock().replace(but).is_some() {
+        if in_use.newest.lock().replace(keep).is_some() {
             // A thread that has not begun yet will take this list. One thread for each call would be too many:
             // thousands of groups can take snapshots at the same time.
             return;
@@ -72,7 +72,7 @@ impl DataDir {
     }
 
     /// Whether all threads that write to the directory have ended.
-    pub fn is_free(&self) -> bool {
+    pub fn have_writers_ended(&self) -> bool {
         self.persister.is_stopped() && self.captures.is_idle()
     }
 }
@@ -81,17 +81,17 @@ impl DataDir {
 mod tests {
     use super::*;
     use crate::storage::memory;
-    use crate::storage::snapshot::{Form, Head};
+    use crate::storage::snapshot::{Head, SnapshotForm};
 
     #[test]
     fn an_outdated_list_removes_no_newer_snapshot() {
         let store = memory::open().snapshots;
         let taken = |index| {
-            let head = Head { group: 1, index, term: 1, form: Form::Bytes, meta: Vec::new() };
+            let head = Head { group: 1, index, term: 1, form: SnapshotForm::Bytes, meta: Vec::new() };
             *store.create(&head).unwrap().finish().unwrap().name()
         };
         let (older, newer) = (taken(5), taken(6));
-        let in_use = InUse::default();
+        let in_use = SnapshotsInUse::default();
         *in_use.newest.lock() = Some(vec![older]);
         *in_use.newest.lock() = Some(vec![newer]);
         // Two threads, in whatever order.

@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::status::Shown;
+use super::status::GroupStatusVersion;
 use super::{Driver, Stop};
 use crate::engine::{GroupId, FIRST_GROUP};
 use crate::port::{Completion, Fatal, InboxBatch, Port};
@@ -19,7 +19,7 @@ pub(super) struct GroupPorts {
 
 pub(super) struct GroupPort {
     pub port: Port,
-    pub shown: Cell<Option<Shown>>,
+    pub status_version: Cell<Option<GroupStatusVersion>>,
     /// Messages to the application, which gets them at the end of the round.
     completions: Vec<Completion>,
 }
@@ -49,14 +49,14 @@ impl GroupPorts {
         self.ports.contains_key(&group)
     }
 
-    /// Ends the application of a group.
+    /// Closes a group's port, and sends `Completion::Stopped` to its application.
     pub fn close(&mut self, group: GroupId, reason: Option<String>) {
         if let Some(port) = self.ports.remove(&group) {
-            port.stop(reason.map(Fatal::here));
+            port.stop(reason.map(Fatal::new));
         }
     }
 
-    /// Ends the applications of all groups, because the node has ended.
+    /// Closes the ports of all groups, because the node has ended.
     pub fn close_all(&mut self, fatal: Option<&Fatal>) {
         for (_, port) in std::mem::take(&mut self.ports) {
             port.stop(fatal.cloned());
@@ -88,16 +88,17 @@ impl Driver {
         }
     }
 
-    /// An application begins to use a group.
+    /// Adds the port of an application that begins to use a group. If the node refuses the group, stops that port
+    /// instead.
     pub(super) fn open_group(&mut self, group: GroupId, port: Port, takes_snapshots: bool) {
         let (cursor, results) = (port.cursor.clone(), port.results.clone());
-        let port = GroupPort { port, shown: Cell::default(), completions: Vec::new() };
+        let port = GroupPort { port, status_version: Cell::default(), completions: Vec::new() };
         match self.node.open_group(group, cursor, results, takes_snapshots) {
             Ok(()) => {
                 self.groups.close(group, Some("its copy has moved: open it again".to_owned()));
                 self.groups.ports.insert(group, port);
             }
-            Err(reason) => port.stop(Some(Fatal::here(reason))),
+            Err(reason) => port.stop(Some(Fatal::new(reason))),
         }
     }
 
@@ -115,12 +116,12 @@ impl Driver {
     /// Sets when the application of a group must wake this thread, and updates the group's status.
     pub(super) fn update_group_port(&self, group: GroupId, has_withheld: bool) {
         let Some(port) = self.groups.ports.get(&group) else { return };
-        let has_reached = port.port.cursor.set_awaited(self.node.awaited_of_application(group));
+        let has_reached = port.port.cursor.set_awaited(self.node.next_awaited_index(group));
         let has_applied_all = port.port.completions.set_withheld(has_withheld);
         if has_reached || has_applied_all {
-            self.first.port.woken.lock().insert(group);
+            self.first.port.woken_groups.lock().insert(group);
             self.wake.notify_one();
         }
-        self.show_group_status(group, port);
+        self.update_group_status(group, port);
     }
 }

@@ -4,9 +4,9 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{moment, Driver, Stop};
-use crate::engine::{GroupId, Marker};
+use crate::engine::{GroupId, SnapshotMarker};
 use crate::node::round::Environment;
-use crate::node::{Moment, Node, Output, Routes};
+use crate::node::{ClockReading, Node, Output, Routes};
 use crate::port::{capture, Completion};
 use crate::transport::client::messages::Reply;
 use crate::transport::{Refusal, RefusalCode};
@@ -22,16 +22,16 @@ impl Environment for Driver {
         f(&mut self.node, &self.network)
     }
 
-    fn now(&self) -> Moment {
-        moment(self.begun)
+    fn now(&self) -> ClockReading {
+        moment(self.started_at)
     }
 
     fn pass_disk_results(&mut self) -> Result<(), Stop> {
         let report = self.data.persister.take_report();
-        let is_short = report.figures.shortages > self.data.figures.shortages;
+        let is_low_on_space = report.figures.compaction_requests > self.data.figures.compaction_requests;
         self.data.figures = report.figures;
-        if is_short {
-            self.make_room();
+        if is_low_on_space {
+            self.free_disk_space();
         }
         self.reported.measured.fsync = report.fsyncs;
         if let Some(failure) = report.failure {
@@ -43,10 +43,10 @@ impl Environment for Driver {
             self.node.handle_durable_batch(self.data.figures.durable_batch);
         }
         if has_record {
-            self.incoming.gate.stored();
+            self.incoming.gate.notify_record_durable();
         }
         if has_readies {
-            self.watch_disk(self.data.figures.last_fsync, "took");
+            self.warn_if_disk_is_slow(self.data.figures.last_fsync, "took");
         }
         for capture::CaptureOutcome { group, index, result } in self.data.captures.take_outcomes() {
             self.node.handle_captured(group, index, result.map(|file| *file.name()));
@@ -55,30 +55,30 @@ impl Environment for Driver {
     }
 
     fn pass_network_events(&mut self) {
-        let mut occurred = std::mem::take(&mut self.incoming.occurred);
+        let mut occurred = std::mem::take(&mut self.incoming.event_buffer);
         self.incoming.events.take(&mut occurred);
-        if let Some(arrivals) = &mut self.incoming.arrivals {
-            arrivals.pass(&mut occurred, Instant::now());
+        if let Some(arrivals) = &mut self.incoming.fault_filter {
+            arrivals.apply(&mut occurred, Instant::now());
         }
         for event in occurred.drain(..) {
-            self.take_event(event);
+            self.handle_network_event(event);
         }
-        self.incoming.occurred = occurred;
+        self.incoming.event_buffer = occurred;
     }
 
     fn pass_calls(&mut self) -> Result<(), Stop> {
         // Take the woken groups before the inbox. The request that opens the port of such a group is then in the inbox,
         // or has been handled already.
-        let woken = std::mem::take(&mut *self.first.port.woken.lock());
+        let woken = std::mem::take(&mut *self.first.port.woken_groups.lock());
         self.take_inbox()?;
         self.take_group_inboxes(woken)
     }
 
-    fn ticked(&mut self) {
-        self.watch_disk(self.data.persister.busy_for(), "has been under way for");
+    fn on_tick(&mut self) {
+        self.warn_if_disk_is_slow(self.data.persister.busy_for(), "has been under way for");
     }
 
-    fn carry_out(&mut self) -> Result<(), Stop> {
+    fn run_outputs(&mut self) -> Result<(), Stop> {
         while let Some(output) = self.node.next_output() {
             match output {
                 Output::Send { to, packet } => {
@@ -98,10 +98,10 @@ impl Environment for Driver {
                     self.network.refuse_client(connection, Refusal::new(RefusalCode::Busy, reason));
                 }
                 Output::RedirectClients => self.network.redirect_clients(),
-                Output::LimitReached(limit) => self.network.limits().reached(limit),
+                Output::LimitReached(limit) => self.network.limits().record_refusal(limit),
                 Output::AnswerTool(token, end) => self.answer_tool(token, end),
                 Output::SendSnapshot { name, message } => self.send_snapshot(&name, &message),
-                Output::Capture { group, marker: Marker { index, term, meta } } => {
+                Output::Capture { group, marker: SnapshotMarker { index, term, meta } } => {
                     let capture = self.data.captures.begin(group, index, term, meta.encode());
                     self.deliver(group, Completion::Capture(capture));
                 }
@@ -113,13 +113,13 @@ impl Environment for Driver {
                     self.groups.close(group, reason);
                     self.end_backups_of(group);
                 }
-                Output::RemoveSnapshots { but } => self.data.remove_snapshots(self.id, but),
+                Output::RemoveSnapshots { keep: but } => self.data.remove_snapshots(self.id, but),
                 Output::LearnAddress { peer, source, address } => self.network.learn_address(peer, source, &address),
                 Output::StopDialling(peer) => self.network.stop_dialling(peer),
                 Output::ClearGuesses => self.network.clear_guesses(),
-                Output::HangUp(peer) => self.network.remove_peer(peer),
-                Output::Members => self.reported.is_old = true,
-                Output::Changes(changes) => {
+                Output::Disconnect(peer) => self.network.remove_peer(peer),
+                Output::MembersChanged => self.reported.is_stale = true,
+                Output::LogAutoChanges(changes) => {
                     tracing::debug!(node = self.id, ?changes, "this node changes the members by itself");
                 }
             }
@@ -136,21 +136,21 @@ impl Environment for Driver {
     }
 
     fn unapplied_bytes(&self, group: GroupId) -> Option<usize> {
-        self.port_of(group).filter(|_| !self.application_hangs()).map(|port| port.completions.unapplied_bytes())
+        self.port_of(group).filter(|_| !self.is_application_hung()).map(|port| port.completions.unapplied_bytes())
     }
 
     fn unapplied_bytes_of_groups(&self) -> usize {
         self.first.port.completions.unapplied_bytes_of_groups()
     }
 
-    fn handed_out(&mut self, group: GroupId, has_withheld: bool) {
+    fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool) {
         self.update_group_port(group, has_withheld);
     }
 
     fn send_completions(&mut self, has_ticked: bool) {
         self.set_awaited_index();
-        self.show_status(has_ticked);
-        if !self.application_hangs() {
+        self.update_status(has_ticked);
+        if !self.is_application_hung() {
             self.first.push();
             self.groups.push();
         }

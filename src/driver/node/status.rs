@@ -7,35 +7,36 @@ use super::Driver;
 use crate::engine::{EngineStatus, GroupId, NodeId};
 use crate::measures::Limit;
 use crate::node::{Replica, Tuning};
-use crate::port::{Measured, PeerStatus, Status};
+use crate::port::{NodeMetrics, PeerStatus, Status};
 
 /// What the driver adds to the status, and what it remembers of the last published status.
 #[derive(Default)]
-pub(super) struct Reported {
-    pub measured: Measured,
+pub(super) struct StatusState {
+    pub measured: NodeMetrics,
     /// Peers whose replicated state differs from this node's, with a description.
     pub differences: BTreeMap<NodeId, String>,
     /// Whether this node was the leader or a candidate at the last update.
     pub is_active: bool,
     pub uncommitted_refusals: u64,
-    /// Whether no other node could connect to this one.
+    /// Whether, at the last update, no other node had ever been able to connect to this one.
     pub is_out_of_reach: bool,
-    /// The version of the members. The driver compares it in every round: a read barrier may include a change of the
-    /// members that is applied but not durable yet, and the barrier's caller must find that change in the status.
+    /// The version of the membership in the published status. The driver compares it in every round: a read barrier may
+    /// include a change of the members that is applied but not durable yet, and the barrier's caller must find that
+    /// change in the status.
     pub members: u64,
     /// The number of ticks when the status was published.
     pub ticks: u64,
     /// Whether anything but the numbers in the status may have changed since it was published.
-    pub is_old: bool,
-    /// Counts the rounds with such a change. The list of peers in another group's status is rebuilt only when this
-    /// count or the group's members change.
+    pub is_stale: bool,
+    /// The number of rounds in which more than the numbers may have changed. The list of peers in another group's
+    /// status is rebuilt only when this count or the group's members change.
     pub changes: u64,
 }
 
 /// The inputs of the last status of a group other than the first one, to detect whether it is outdated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Shown {
-    /// [`Reported::changes`].
+pub(super) struct GroupStatusVersion {
+    /// [`StatusState::changes`].
     changes: u64,
     /// The version of the group's members.
     members: u64,
@@ -47,12 +48,12 @@ pub(super) struct Shown {
 
 impl Driver {
     /// Updates the status if it may have changed.
-    pub(super) fn show_status(&mut self, has_ticked: bool) {
+    pub(super) fn update_status(&mut self, has_ticked: bool) {
         let ticks = self.node.ticks() - self.reported.ticks;
         // The reason why a peer is not connected can change without an event. So the whole status is also renewed after
         // some ticks.
-        let has_other_members = self.reported.members != self.node.replica.engine.membership().version;
-        let is_old = self.node.take_news() || self.reported.is_old || has_other_members;
+        let has_membership_changed = self.reported.members != self.node.replica.engine.membership().version;
+        let is_old = self.node.take_status_changed() || self.reported.is_stale || has_membership_changed;
         self.reported.changes += u64::from(is_old);
         if is_old || ticks >= u64::from(Tuning::HEARTBEAT_TICKS) {
             self.publish_status();
@@ -63,11 +64,11 @@ impl Driver {
 
     /// Writes the whole status.
     pub(super) fn publish_status(&mut self) {
-        self.node.take_news();
-        (self.reported.is_old, self.reported.ticks) = (false, self.node.ticks());
+        self.node.take_status_changed();
+        (self.reported.is_stale, self.reported.ticks) = (false, self.node.ticks());
         let out_of_reach = self.out_of_reach();
         let engine = self.node.replica.engine.status();
-        self.measure(&engine);
+        self.update_metrics(&engine);
         let members = self.node.members.borrow();
         self.reported.members = self.node.replica.engine.membership().version;
         let mut status = Status {
@@ -80,7 +81,7 @@ impl Driver {
             groups: Some(self.node.group_counts()),
             ..self.members_status(&self.node.replica, &engine)
         };
-        self.put_figures(&mut status, &engine);
+        self.fill_status(&mut status, &engine);
         *self.first.port.status.lock() = status;
     }
 
@@ -96,8 +97,8 @@ impl Driver {
             address: self.node.address_of(*id, &self.network),
             votes: votes(id),
             metadata: metadata(id),
-            connected: self.network.connected(*id),
-            trouble: self.node.trouble(*id, &self.network),
+            connected: self.network.is_connected(*id),
+            trouble: self.node.why_not_connected(*id, &self.network),
             ..PeerStatus::default()
         });
         Status {
@@ -111,9 +112,13 @@ impl Driver {
     }
 
     /// Updates the status of a group other than the first one.
-    pub(super) fn show_group_status(&self, group: GroupId, GroupPort { port, shown, .. }: &GroupPort) {
+    pub(super) fn update_group_status(
+        &self,
+        group: GroupId,
+        GroupPort { port, status_version: shown, .. }: &GroupPort,
+    ) {
         let Some(replica) = self.node.group(group) else { return };
-        let newest = Shown {
+        let newest = GroupStatusVersion {
             changes: self.reported.changes,
             members: replica.engine.membership().version,
             leader: replica.engine.leader(),
@@ -131,25 +136,25 @@ impl Driver {
             let Status { boot, identity, address, .. } = std::mem::take(&mut *status);
             *status = Status { boot, identity, address, ..self.members_status(replica, &engine) };
         }
-        self.put_figures(&mut status, &engine);
+        self.fill_status(&mut status, &engine);
     }
 
     /// Returns why no other node can connect to this one; `None` if a node has connected, or if this node does not
     /// know. Logs when the answer changes.
     fn out_of_reach(&mut self) -> Option<String> {
-        let is_out_of_reach = self.network.is_out_of_reach();
+        let is_out_of_reach = self.network.is_unreachable();
         let has_changed = std::mem::replace(&mut self.reported.is_out_of_reach, is_out_of_reach) != is_out_of_reach;
         if !is_out_of_reach {
-            if has_changed && !self.network.all_connected().is_empty() {
+            if has_changed && !self.network.connected_peers().is_empty() {
                 tracing::info!(node = self.id, "the other nodes can connect to this one now");
             }
             return None;
         }
-        let (listens, advertised) = (self.network.local_address(), self.node.own_address(&self.network));
-        let only_here = if listens.ip().is_loopback() { ", which only its own machine reaches" } else { "" };
+        let (local_address, advertised) = (self.network.local_address(), self.node.own_address(&self.network));
+        let loopback_note = if local_address.ip().is_loopback() { ", which only its own machine reaches" } else { "" };
         let reason = format!(
-            "no other node has ever been able to connect to this one: it listens at {listens}{only_here}, and \
-             advertises {advertised}; correct listen= or advertise=, publish the port, or open the firewall"
+            "no other node has ever been able to connect to this one: it listens at {local_address}{loopback_note}, \
+             and advertises {advertised}; correct listen= or advertise=, publish the port, or open the firewall"
         );
         if has_changed {
             tracing::warn!(node = self.id, "{reason}");
@@ -160,14 +165,14 @@ impl Driver {
     /// Updates only the numbers. This happens many times a second, so it copies no addresses or metadata.
     fn refresh_status(&mut self) {
         let engine = self.node.replica.engine.status();
-        self.measure(&engine);
+        self.update_metrics(&engine);
         let mut status = self.first.port.status.lock();
         status.groups = Some(self.node.group_counts());
-        self.put_figures(&mut status, &engine);
+        self.fill_status(&mut status, &engine);
     }
 
     /// Updates the metrics that are copied from the engine, the node and the network.
-    fn measure(&mut self, engine: &EngineStatus) {
+    fn update_metrics(&mut self, engine: &EngineStatus) {
         let is_active = engine.role != "follower";
         // The only voter of a cluster becomes the leader at once, and is never seen as a candidate.
         if !std::mem::replace(&mut self.reported.is_active, is_active) && is_active {
@@ -177,23 +182,24 @@ impl Driver {
         self.reported.measured.snapshots = self.node.replica.snapshots;
         self.reported.measured.client_sessions = engine.clients as u64;
         (self.reported.measured.clients, self.reported.measured.client_calls, self.reported.measured.for_clients) =
-            self.node.measured_for_clients();
+            self.node.client_metrics();
         self.reported.measured.refusals = self.network.limits().refusals();
         self.reported.measured.refusals[Limit::Keys as usize] = engine.key_refusals;
         let Some(count) = self.reported.measured.refusals.get_mut(Limit::MaxUncommittedBytes as usize) else { return };
         *count = engine.uncommitted_refusals;
         if std::mem::replace(&mut self.reported.uncommitted_refusals, *count) < *count && self.may_log("uncommitted") {
-            let (limit, most) = ("max_uncommitted_bytes", self.options.tuning.max_uncommitted_bytes);
+            let (limit, max_bytes) = ("max_uncommitted_bytes", self.options.tuning.max_uncommitted_bytes);
             tracing::warn!(
                 node = self.id,
                 limit,
-                "this leader takes no more commands until a majority has caught up: {most} bytes are not committed \
-                 (Config.max_uncommitted_bytes)"
+                "this leader takes no more commands until a majority has caught up: {max_bytes} bytes are not \
+                 committed (Config.max_uncommitted_bytes)"
             );
         }
     }
 
-    fn put_figures(&self, status: &mut Status, engine: &EngineStatus) {
+    /// Copies the role, the leader, the indexes, the counters and the peers' progress into `status`.
+    fn fill_status(&self, status: &mut Status, engine: &EngineStatus) {
         status.role = match engine.role {
             _ if !self.node.members.borrow().formation.is_formed() => "forming",
             "follower" if !status.votes => "learner",

@@ -13,17 +13,17 @@ use super::*;
 use crate::driver::options::Listen;
 use crate::driver::tests as driver_tests;
 use crate::engine::command::{Command, CommandKind};
-use crate::engine::formation::{Formation, FormationStage, Report};
+use crate::engine::formation::{Formation, FormationReport, FormationStage};
 use crate::engine::group_table::TableAction;
 use crate::engine::membership::{encode_changes, Change, Membership};
 use crate::engine::snapshot::Meta;
 use crate::engine::{coordination, CallEnd, Failure, GroupId, Token, FIRST_GROUP};
 use crate::node::identity::{NodeRecord, StartNonces};
-use crate::node::tuning::tests::short;
-use crate::node::{Durable, DurableReadies, Tuning, APPLY_BYTES};
+use crate::node::tuning::tests::short_timeouts;
+use crate::node::{DurableReadies, DurableWrites, Tuning, APPLY_BATCH_BYTES};
 use crate::port::{self, Completions, Cursor, Inbox, Proposal, Wake};
-use crate::storage::snapshot::{self, Form, Head};
-use crate::storage::{GroupState, LogFigures, LogWriter, Opened, WriteBatch};
+use crate::storage::snapshot::{self, Head, SnapshotForm};
+use crate::storage::{GroupState, LogStats, LogWriter, OpenLog, WriteBatch};
 use crate::test_log::TestLog;
 use crate::transport::client::messages::{self, Requests};
 use crate::transport::{DurableState, Hello, Role};
@@ -43,7 +43,7 @@ fn run(test: impl Future<Output = ()>) {
 }
 
 fn tuning() -> Tuning {
-    Tuning { max_unapplied_bytes: 64 << 10, ..short() }
+    Tuning { max_unapplied_bytes: 64 << 10, ..short_timeouts() }
 }
 
 /// The options of node 1 in a cluster of this size, whose other nodes do not exist.
@@ -55,19 +55,19 @@ fn options(nodes: u64) -> NodeOptions {
     NodeOptions { tuning: tuning(), ..driver_tests::options(1, &members, Listen::Socket(listener), None) }
 }
 
-/// A log whose writes fail or wait when the test requires it.
-struct Failing {
+/// A log whose writes fail while `must_fail` is set, and block while the test holds `write_lock`.
+struct FaultyWriter {
     writer: Box<dyn LogWriter>,
-    fails: Arc<AtomicBool>,
-    waits: Arc<Mutex<()>>,
+    must_fail: Arc<AtomicBool>,
+    write_lock: Arc<Mutex<()>>,
 }
 
-impl LogWriter for Failing {
+impl LogWriter for FaultyWriter {
     fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
-        if self.fails.load(Ordering::SeqCst) {
+        if self.must_fail.load(Ordering::SeqCst) {
             return Err(StorageError::Failed { reason: "the disk is gone".into() });
         }
-        let _goes_on = self.waits.lock();
+        let _guard = self.write_lock.lock();
         self.writer.write(batch)
     }
 
@@ -79,8 +79,8 @@ impl LogWriter for Failing {
         self.writer.abandon();
     }
 
-    fn figures(&self) -> LogFigures {
-        self.writer.figures()
+    fn stats(&self) -> LogStats {
+        self.writer.stats()
     }
 }
 
@@ -89,7 +89,7 @@ struct Rig {
     driver: Driver,
     port: Port,
     log_fails: Arc<AtomicBool>,
-    log_waits: Arc<Mutex<()>>,
+    log_write_lock: Arc<Mutex<()>>,
 }
 
 impl Rig {
@@ -97,20 +97,21 @@ impl Rig {
         let mut options = options(nodes);
         let wake = Arc::new(Notify::new());
         let port = Port {
-            inbox: Arc::new(Inbox::new(Box::new(WakeLoop(wake.clone())))),
+            inbox: Arc::new(Inbox::new(Box::new(DriverWaker(wake.clone())))),
             completions: Arc::new(Completions::new(Box::new(NoWake))),
             cursor: Arc::new(Cursor::at(0)),
             results: Arc::default(),
             status: Arc::new(Mutex::new(port::Status::default())),
-            woken: Arc::default(),
+            woken_groups: Arc::default(),
         };
         let mut started = start::start(&mut options).unwrap();
-        let (log_fails, log_waits) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(())));
+        let (log_fails, log_write_lock) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(())));
         let resumed = &mut started.resumed;
         let writer = std::mem::replace(&mut resumed.writer, crate::storage::memory::open().writer);
-        resumed.writer = Box::new(Failing { writer, fails: log_fails.clone(), waits: log_waits.clone() });
+        resumed.writer =
+            Box::new(FaultyWriter { writer, must_fail: log_fails.clone(), write_lock: log_write_lock.clone() });
         let driver = Driver::new(options, started, port.clone(), wake).unwrap();
-        Self { driver, port, log_fails, log_waits }
+        Self { driver, port, log_fails, log_write_lock }
     }
 
     /// The handshake of peer `id`.
@@ -125,12 +126,12 @@ impl Rig {
             identity,
             boot: 1,
             nonce: identity as u64,
-            earlier: Vec::new(),
+            earlier_nonces: Vec::new(),
             role: Role::Peer,
             advertise: String::new(),
-            formation: Report::new(identity, members, stage).encode(),
-            held: DurableState::default(),
-            speaks_every_ms: 0,
+            formation: FormationReport::new(identity, members, stage).encode(),
+            durable_state: DurableState::default(),
+            keepalive_interval_ms: 0,
             max_entry_bytes: 0,
             serves_groups: false,
             process: None,
@@ -139,7 +140,7 @@ impl Rig {
     }
 
     /// Runs rounds until the call of `token` has passed its deadline, and returns its failure.
-    async fn expired(&mut self, token: u64) -> Failure {
+    async fn wait_for_timeout(&mut self, token: u64) -> Failure {
         self.until("expired", |rig| rig.driver.node.replica.engine.next_deadline_ns() == u64::MAX).await;
         let mut failures = self.completions().into_iter().filter_map(|done| match done {
             Completion::Ended(of, CallEnd::Failed(failure)) if of == token => Some(failure),
@@ -148,24 +149,24 @@ impl Rig {
         failures.next().expect("it is over")
     }
 
-    fn up(&mut self, peer: NodeId, identity: u128) {
+    fn connect_peer(&mut self, peer: NodeId, identity: u128) {
         let hello = self.hello(peer, identity, FormationStage::Unformed);
-        self.driver.take_event(NetworkEvent::Up { peer, hello, connection: 1 });
+        self.driver.handle_network_event(NetworkEvent::Up { peer, hello, connection: 1 });
     }
 
     /// Returns a node that is connected to node 2, and has learned from it that the cluster is formed.
     async fn formed_of_three() -> Self {
         let mut rig = Self::new(3);
-        rig.up(2, 20);
+        rig.connect_peer(2, 20);
         let identity = rig.driver.node.members.borrow().record.identity;
         let formed = rig.hello(2, 20, FormationStage::Formed([(1, identity), (2, 20), (3, 30)].into()));
-        rig.driver.take_event(NetworkEvent::Formation { from: 2, body: formed.formation.clone() });
+        rig.driver.handle_network_event(NetworkEvent::Formation { from: 2, body: formed.formation.clone() });
         rig.until("formed", |rig| rig.driver.node.members.borrow().formation.is_formed()).await;
         rig
     }
 
     /// Creates a group, once this node leads the first one.
-    async fn group(&mut self, name: &str) -> GroupId {
+    async fn create_group(&mut self, name: &str) -> GroupId {
         self.until("leads", |rig| rig.driver.node.replica.engine.status().applied == 2).await;
         let create = TableAction::Create { kind: "rooms".into(), name: name.into(), replicas: 0 };
         let command = Command::of(CommandKind::Group, &create.encode());
@@ -174,18 +175,18 @@ impl Rig {
         3
     }
 
-    fn client(&mut self, connection: u64, request: &messages::ClientRequest<'_>) {
+    fn receive_from_client(&mut self, connection: u64, request: &messages::ClientRequest<'_>) {
         let requests = Requests::of(std::slice::from_ref(request));
-        self.driver.take_event(NetworkEvent::Client { connection, requests });
+        self.driver.handle_network_event(NetworkEvent::ClientRequests { connection, requests });
     }
 
-    fn raft(&mut self, from: NodeId, messages: Vec<Message>) {
-        self.driver.take_event(NetworkEvent::Raft { from, group: FIRST_GROUP, messages });
+    fn receive_raft(&mut self, from: NodeId, messages: Vec<Message>) {
+        self.driver.handle_network_event(NetworkEvent::Raft { from, group: FIRST_GROUP, messages });
     }
 
     /// Runs one round in which the clock ticks.
     async fn tick(&mut self) -> Result<(), Stop> {
-        self.driver.node.tick_at(self.driver.begun.elapsed());
+        self.driver.node.tick_at(self.driver.started_at.elapsed());
         let _ = self.driver.round()?;
         self.driver.wait().await;
         Ok(())
@@ -224,7 +225,7 @@ fn message(kind: MessageType, term: u64) -> Message {
 fn m1_an_unformed_node_answers_no_raft_message() {
     run(async {
         let mut rig = Rig::new(3);
-        rig.up(2, 20);
+        rig.connect_peer(2, 20);
         let election_ticks = tuning().election_ticks();
         let append = Message {
             entries: vec![Entry { index: 2, term: 5, ..Default::default() }],
@@ -232,7 +233,7 @@ fn m1_an_unformed_node_answers_no_raft_message() {
         };
         let vote = message(MessageType::MsgRequestVote, 6);
         for message in [message(MessageType::MsgHeartbeat, 4), append, vote] {
-            rig.raft(2, vec![message]);
+            rig.receive_raft(2, vec![message]);
             rig.ticks(2 * election_ticks).await;
             let status = rig.driver.node.replica.engine.status();
             assert_eq!((status.term, status.last_index, status.leader), (1, 1, None));
@@ -242,42 +243,46 @@ fn m1_an_unformed_node_answers_no_raft_message() {
         let identity = rig.driver.node.members.borrow().record.identity;
         let all = [(1, identity), (2, 20), (3, 30)].into();
         let formed = rig.hello(2, 20, FormationStage::Formed(all));
-        rig.driver.take_event(NetworkEvent::Formation { from: 2, body: formed.formation.clone() });
+        rig.driver.handle_network_event(NetworkEvent::Formation { from: 2, body: formed.formation.clone() });
         rig.until("formed", |rig| rig.driver.node.members.borrow().formation.is_formed()).await;
-        rig.raft(2, vec![message(MessageType::MsgRequestVote, 6)]);
+        rig.receive_raft(2, vec![message(MessageType::MsgRequestVote, 6)]);
         rig.ticks(1).await;
         assert_eq!(rig.driver.node.replica.engine.status().term, 6);
     });
 }
 
 /// Data that a killed process has written without an fsync are read at the next start. Until they are fsynced, a power
-/// failure can still remove them, and the log then names an earlier snapshot again.
+/// failure can still remove them, and the log then refers to an earlier snapshot again.
 #[test]
 fn d1_a_start_removes_no_snapshot_before_the_log_that_does_not_name_it_is_durable() {
     let mut opened = crate::storage::memory::open();
     let meta = Meta {
         conf_state: ConfState { voters: vec![1], ..Default::default() },
-        membership: Membership::founded(&[1], &[(1, 10)].into()),
+        membership: Membership::from_founders(&[1], &[(1, 10)].into()),
         ..Default::default()
     };
     let names = [7, 8].map(|index| {
-        let head = Head { group: FIRST_GROUP, index, term: 1, form: Form::Bytes, meta: meta.encode() };
+        let head = Head { group: FIRST_GROUP, index, term: 1, form: SnapshotForm::Bytes, meta: meta.encode() };
         *opened.snapshots.create(&head).unwrap().finish().unwrap().name()
     });
-    let drawn = |nonce| StartNonces { identity: 10, nonce, seed: 0 };
-    let mut record = NodeRecord::boot(None, 1, CLUSTER, &drawn(1), 0).unwrap();
+    let nonces = |nonce| StartNonces { identity: 10, nonce, seed: 0 };
+    let mut record = NodeRecord::for_this_start(None, 1, CLUSTER, &nonces(1), 0).unwrap();
     record.stage = FormationStage::Formed([(1, 10)].into());
     opened.node_records.extend([record.as_stored()]);
     let mut state = GroupState { truncated: (8, 1), last_index: 8, ..Default::default() };
     (state.hard_state.term, state.hard_state.commit) = (1, 8);
-    state.records.insert(snapshot::RECORD.to_vec(), names[1].encode_to_vec());
+    state.records.insert(snapshot::SNAPSHOT_RECORD_KEY.to_vec(), names[1].encode_to_vec());
     opened.groups.insert(FIRST_GROUP, state);
     let snapshots = opened.snapshots.clone();
-    let start = |fails, groups, node_records| {
-        let Opened { writer, reader, .. } = crate::storage::memory::open();
-        let writer = Box::new(Failing { writer, fails: Arc::new(AtomicBool::new(fails)), waits: Arc::default() });
-        let opened = Opened { writer, reader, groups, node_records, snapshots: snapshots.clone() };
-        start::resume(&options(1), opened, &drawn(2)).is_ok()
+    let start = |must_fail, groups, node_records| {
+        let OpenLog { writer, reader, .. } = crate::storage::memory::open();
+        let writer = Box::new(FaultyWriter {
+            writer,
+            must_fail: Arc::new(AtomicBool::new(must_fail)),
+            write_lock: Arc::default(),
+        });
+        let opened = OpenLog { writer, reader, groups, node_records, snapshots: snapshots.clone() };
+        start::resume(&options(1), opened, &nonces(2)).is_ok()
     };
     assert!(!start(true, opened.groups.clone(), opened.node_records.clone()));
     assert!(names.iter().all(|name| snapshots.open(name).is_ok()));
@@ -304,20 +309,20 @@ fn m2_a_removed_node_runs_until_a_member_reports_its_removal() {
         entry.set_entry_type(EntryType::EntryConfChangeV2);
         entry.data = plan.conf_change(command.into_bytes()).encode_to_vec();
         let append = Message { entries: vec![entry], commit: 2, ..message(MessageType::MsgAppend, 5) };
-        rig.raft(2, vec![append]);
+        rig.receive_raft(2, vec![append]);
         rig.until("it has applied that", |rig| rig.driver.node.members.borrow().formation.membership().version == 2)
             .await;
         // Other nodes may have lost this change in a power failure, and need the removed node's vote.
         rig.ticks(2 * tuning().election_ticks()).await;
-        rig.raft(2, vec![Message { index: 2, log_term: 5, ..message(MessageType::MsgRequestVote, 6) }]);
+        rig.receive_raft(2, vec![Message { index: 2, log_term: 5, ..message(MessageType::MsgRequestVote, 6) }]);
         rig.ticks(1).await;
         assert_eq!(rig.driver.node.replica.engine.status().term, 6);
 
-        let mut report = Report::decode(&rig.hello(2, 20, FormationStage::Unformed).formation).unwrap();
+        let mut report = FormationReport::decode(&rig.hello(2, 20, FormationStage::Unformed).formation).unwrap();
         report.stage = rig.driver.node.members.borrow().record.stage.clone();
         report.membership = Some(rig.driver.node.replica.engine.membership().clone());
-        rig.driver.take_event(NetworkEvent::Formation { from: 2, body: report.encode() });
-        assert!(matches!(rig.tick().await, Err(Stop::Ended(Ended::Removed))));
+        rig.driver.handle_network_event(NetworkEvent::Formation { from: 2, body: report.encode() });
+        assert!(matches!(rig.tick().await, Err(Stop::Ended(Exclusion::Removed))));
     });
 }
 
@@ -330,13 +335,13 @@ fn the_status_shows_a_change_of_the_members_that_is_applied_and_not_durable_yet(
         let mut command = Command::of(CommandKind::Membership, &encode_changes(&[change], false));
         command.set_origin(2, 1, 1);
         let entry = Entry { index: 2, term: 5, data: command.into_bytes(), ..Default::default() };
-        rig.raft(2, vec![Message { entries: vec![entry], commit: 1, ..message(MessageType::MsgAppend, 5) }]);
+        rig.receive_raft(2, vec![Message { entries: vec![entry], commit: 1, ..message(MessageType::MsgAppend, 5) }]);
         rig.ticks(5).await;
-        let waits = rig.log_waits.clone();
-        let _held = waits.lock();
-        rig.raft(2, vec![Message { commit: 2, ..message(MessageType::MsgHeartbeat, 5) }]);
+        let write_lock = rig.log_write_lock.clone();
+        let _held = write_lock.lock();
+        rig.receive_raft(2, vec![Message { commit: 2, ..message(MessageType::MsgHeartbeat, 5) }]);
         // Without a tick, which could renew the whole status.
-        rig.driver.node.tick_at(rig.driver.begun.elapsed() + Duration::from_secs(60));
+        rig.driver.node.tick_at(rig.driver.started_at.elapsed() + Duration::from_secs(60));
         assert!(rig.driver.round().unwrap().is_continue());
         assert_eq!(rig.driver.node.replica.engine.membership().version, 2);
         assert_eq!(rig.driver.node.members.borrow().formation.membership().version, 1, "peers are not informed yet");
@@ -347,26 +352,26 @@ fn the_status_shows_a_change_of_the_members_that_is_applied_and_not_durable_yet(
 
 /// A session holds locks, and its id is no secret. So knowing the id must not suffice to close the session.
 #[test]
-fn a_client_that_may_only_read_ends_no_session_of_another() {
+fn a_read_only_client_cannot_close_the_session_of_another_client() {
     run(async {
         let mut rig = Rig::new(1); // its network knows neither client, so neither may write
         let clients = |rig: &Rig| rig.driver.node.replica.engine.status().clients;
         rig.until("leads", |rig| rig.driver.node.replica.engine.status().applied == 2).await;
         let ttl_ns = 60_000_000_000;
-        rig.client(1, &messages::ClientRequest::Open { session: 0, ttl_ns });
+        rig.receive_from_client(1, &messages::ClientRequest::Open { session: 0, ttl_ns });
         rig.until("opened", |rig| clients(rig) == 1).await;
-        let (session, _) = rig.driver.node.replica.engine.clients().renewed().next().unwrap();
-        rig.client(2, &messages::ClientRequest::Open { session, ttl_ns });
+        let (session, _) = rig.driver.node.replica.engine.clients().renewal_times().next().unwrap();
+        rig.receive_from_client(2, &messages::ClientRequest::Open { session, ttl_ns });
         rig.port.cursor.set_applied(u64::MAX);
         rig.until("both have a session", |rig| {
-            let (clients, calls, _) = rig.driver.node.measured_for_clients();
+            let (clients, calls, _) = rig.driver.node.client_metrics();
             (clients, calls) == (2, 0)
         })
         .await;
-        rig.client(2, &messages::ClientRequest::Close);
+        rig.receive_from_client(2, &messages::ClientRequest::Close);
         rig.ticks(5).await;
         assert_eq!(clients(&rig), 1);
-        rig.client(1, &messages::ClientRequest::Close);
+        rig.receive_from_client(1, &messages::ClientRequest::Close);
         rig.until("closed", |rig| clients(rig) == 0).await;
     });
 }
@@ -377,7 +382,7 @@ fn a_client_that_may_only_read_ends_no_session_of_another() {
 fn g3_a_group_without_an_application_rests_after_the_node_has_renewed_its_locks() {
     run(async {
         let mut rig = Rig::new(1);
-        let group = rig.group("lobby").await;
+        let group = rig.create_group("lobby").await;
         let command = Command::of(CommandKind::Coordination, &coordination::CoordinationAction::Renew.encode());
         rig.driver.node.engine_of(group).unwrap().handle_proposal(Token::MAX, command, u64::MAX);
         rig.until("applied", |rig| rig.driver.node.group(group).unwrap().engine.status().applied == 3).await;
@@ -390,14 +395,14 @@ fn g3_a_group_without_an_application_rests_after_the_node_has_renewed_its_locks(
 fn g3_the_status_of_a_group_at_rest_is_updated_with_each_event() {
     run(async {
         let mut rig = Rig::new(1);
-        let group = rig.group("lobby").await;
+        let group = rig.create_group("lobby").await;
         let port = rig.port.of_group(group, 1, Box::new(NoWake));
         rig.port.inbox.request(Request::OpenGroup { group, port: port.clone(), takes_snapshots: false });
         rig.until("at rest", |rig| !rig.driver.node.is_group_awake(group) && port.status.lock().applied == 2).await;
-        rig.driver.node.tick_at(rig.driver.begun.elapsed() + Duration::from_secs(60));
+        rig.driver.node.tick_at(rig.driver.started_at.elapsed() + Duration::from_secs(60));
         port.status.lock().applied = 0;
         let groups = [(group, DurableReadies::default())].into();
-        rig.driver.node.handle_durable(Durable { groups, ..Durable::default() });
+        rig.driver.node.handle_durable(DurableWrites { groups, ..DurableWrites::default() });
         assert!(rig.driver.round().unwrap().is_continue());
         assert_eq!(port.status.lock().applied, 2);
     });
@@ -407,16 +412,20 @@ fn g3_the_status_of_a_group_at_rest_is_updated_with_each_event() {
 fn a_node_paused_while_idle_still_waits_for_its_leader() {
     run(async {
         let mut rig = Rig::formed_of_three().await;
-        rig.raft(2, vec![message(MessageType::MsgHeartbeat, 5)]);
+        rig.receive_raft(2, vec![message(MessageType::MsgHeartbeat, 5)]);
         rig.until("nothing to do", |rig| rig.driver.node.idle_ticks() > 0).await;
         rig.driver.publish_status();
         let (wakes, ticks) = (rig.driver.node.sleep(), rig.driver.node.ticks());
-        assert!(wakes.up > rig.driver.begun.elapsed());
+        assert!(wakes.up > rig.driver.started_at.elapsed());
         let (idle_ticks, timeout) = (rig.driver.node.idle_ticks(), tuning().election_timeout);
-        rig.driver.begun -= 10 * timeout;
+        rig.driver.started_at -= 10 * timeout;
         let _ = rig.driver.round().unwrap();
-        let made_up = rig.driver.node.ticks() - ticks;
-        assert_eq!(made_up, u64::from(idle_ticks) + 1, "it makes up for what it meant to sleep through, and ticks");
+        let caught_up_ticks = rig.driver.node.ticks() - ticks;
+        assert_eq!(
+            caught_up_ticks,
+            u64::from(idle_ticks) + 1,
+            "it makes up for what it meant to sleep through, and ticks"
+        );
         let status = rig.driver.node.replica.engine.status();
         assert_eq!((status.role, status.leader), ("follower", Some(2)), "and for no more");
         assert!(rig.driver.node.idle_ticks() > 0, "its leader's heartbeats have time to arrive");
@@ -428,7 +437,7 @@ fn a_node_paused_while_idle_still_waits_for_its_leader() {
 fn m1_an_unformed_node_never_campaigns() {
     run(async {
         let mut rig = Rig::new(3);
-        rig.up(2, 20);
+        rig.connect_peer(2, 20);
         for _ in 0..5 * tuning().election_ticks() {
             rig.ticks(1).await;
             let status = rig.driver.node.replica.engine.status();
@@ -440,20 +449,20 @@ fn m1_an_unformed_node_never_campaigns() {
 }
 
 #[test]
-fn m1_a_peer_that_went_away_before_it_stored_anything_may_come_back_with_another_directory() {
+fn m1_a_peer_that_disconnected_before_it_stored_anything_may_return_with_another_directory() {
     run(async {
         let mut rig = Rig::new(3);
-        rig.up(2, 20);
-        rig.driver.take_event(NetworkEvent::Down { peer: 2, reason: "it was wiped".into(), clean: false });
-        rig.up(3, 30);
+        rig.connect_peer(2, 20);
+        rig.driver.handle_network_event(NetworkEvent::Down { peer: 2, reason: "it was wiped".into(), clean: false });
+        rig.connect_peer(3, 30);
         rig.ticks(5).await;
         assert_eq!(
             rig.driver.node.members.borrow().formation.stage(),
             &FormationStage::Unformed,
             "node 2 is not there"
         );
-        assert_eq!(rig.driver.node.members.borrow().formation.missing(), [2]);
-        rig.up(2, 21);
+        assert_eq!(rig.driver.node.members.borrow().formation.missing_founders(), [2]);
+        rig.connect_peer(2, 21);
         rig.until("prepared", |rig| rig.driver.node.members.borrow().formation.stage() != &FormationStage::Unformed)
             .await;
         let members = rig.driver.node.members.borrow();
@@ -465,19 +474,19 @@ fn m1_a_peer_that_went_away_before_it_stored_anything_may_come_back_with_another
 fn before_the_cluster_is_formed_errors_name_missing_nodes_and_why() {
     run(async {
         let mut rig = Rig::new(3);
-        let refused = |rig: &Rig, peer| rig.driver.network.trouble(peer).is_some();
+        let refused = |rig: &Rig, peer| rig.driver.network.dial_error(peer).is_some();
         rig.until("both were dialled", |rig| refused(rig, 2) && refused(rig, 3)).await;
         let deadline_ns = Some(1);
         let command = Command::new(b"x");
         rig.port.inbox.propose(Proposal { token: 1, command, deadline_ns });
         let _ = rig.driver.round().unwrap();
-        let Failure::TimedOutUnsent { reason } = rig.expired(1).await else { panic!("it was never sent") };
+        let Failure::TimedOutUnsent { reason } = rig.wait_for_timeout(1).await else { panic!("it was never sent") };
         for part in ["not formed", "node 2: connecting to 127.0.0.2:1 failed", "node 3: connecting to 127.0.0.3:1"] {
             assert!(reason.contains(part), "{reason}");
         }
         rig.port.inbox.request(Request::ReadBarrier { token: 2, deadline_ns });
         let _ = rig.driver.round().unwrap();
-        assert_eq!(rig.expired(2).await, Failure::TimedOutUnsent { reason });
+        assert_eq!(rig.wait_for_timeout(2).await, Failure::TimedOutUnsent { reason });
         rig.ticks(Tuning::HEARTBEAT_TICKS as usize).await;
         let status = rig.port.status.lock().clone();
         assert!(status.peers.iter().all(|peer| peer.trouble.as_ref().unwrap().contains(&peer.address)), "{status:?}");
@@ -488,10 +497,10 @@ fn before_the_cluster_is_formed_errors_name_missing_nodes_and_why() {
 fn without_a_leader_errors_name_unreachable_nodes_and_why() {
     run(async {
         let mut rig = Rig::formed_of_three().await;
-        rig.until("both were dialled", |rig| (2..=3).all(|peer| rig.driver.network.trouble(peer).is_some())).await;
+        rig.until("both were dialled", |rig| (2..=3).all(|peer| rig.driver.network.dial_error(peer).is_some())).await;
         rig.port.inbox.request(Request::ReadBarrier { token: 2, deadline_ns: Some(1) });
         let _ = rig.driver.round().unwrap();
-        let Failure::TimedOutUnsent { reason } = rig.expired(2).await else { panic!("there is no leader") };
+        let Failure::TimedOutUnsent { reason } = rig.wait_for_timeout(2).await else { panic!("there is no leader") };
         for part in ["there was no leader", "node 2: connecting to 127.0.0.2:1", "node 3: connecting to 127.0.0.3:1"] {
             assert!(reason.contains(part), "{reason}");
         }
@@ -499,14 +508,14 @@ fn without_a_leader_errors_name_unreachable_nodes_and_why() {
 }
 
 #[test]
-fn a_node_without_a_majority_says_so_and_who_is_missing() {
+fn a_node_without_a_majority_logs_which_peers_are_missing() {
     let log = TestLog::default();
     let _guard = tracing::dispatcher::set_default(&log.dispatch());
     run(async {
         let mut rig = Rig::formed_of_three().await;
-        rig.until("both were dialled", |rig| (2..=3).all(|peer| rig.driver.network.trouble(peer).is_some())).await;
+        rig.until("both were dialled", |rig| (2..=3).all(|peer| rig.driver.network.dial_error(peer).is_some())).await;
         assert_eq!(log.lines("no leader, so nothing can be committed").len(), 0);
-        rig.driver.begun -= Duration::from_secs(11);
+        rig.driver.started_at -= Duration::from_secs(11);
         rig.ticks(2).await;
     });
     let [line] = &log.lines("no leader, so nothing can be committed")[..] else { panic!("it is said once") };
@@ -520,7 +529,7 @@ fn every_message_that_panics_raft_rs_is_dropped_and_both_sides_log_it() {
     run(async {
         let mut rig = Rig::formed_of_three().await;
         let term = 1 + rig.driver.node.replica.engine.status().term;
-        let hostile = [
+        let malformed = [
             Message { msg_type: 99, ..message(MessageType::MsgAppend, term) },
             message(MessageType::MsgPropose, term),
             message(MessageType::MsgReadIndex, 0),
@@ -531,12 +540,12 @@ fn every_message_that_panics_raft_rs_is_dropped_and_both_sides_log_it() {
         ];
         // Each reason is logged only once.
         for _ in 0..20 {
-            rig.raft(2, hostile.to_vec());
+            rig.receive_raft(2, malformed.to_vec());
             rig.ticks(1).await;
         }
         for _ in 0..20 {
             let reason = "a field has a value".to_owned();
-            rig.driver.take_event(NetworkEvent::Dropped { from: 2, group: FIRST_GROUP, reason });
+            rig.driver.handle_network_event(NetworkEvent::Dropped { from: 2, group: FIRST_GROUP, reason });
         }
     });
     let here = log.lines("what node 2 sends is dropped: ");
@@ -594,7 +603,7 @@ fn decision_3_a_failed_log_is_named_as_the_reason_of_the_end() {
 }
 
 #[test]
-fn c1_an_application_that_falls_behind_is_handed_no_more_until_it_catches_up() {
+fn c1_an_application_that_falls_behind_gets_no_more_entries_until_it_catches_up() {
     const COUNT: usize = 400;
     const PAYLOAD: usize = 4 << 10;
     run(async {
@@ -605,12 +614,12 @@ fn c1_an_application_that_falls_behind_is_handed_no_more_until_it_catches_up() {
         let last = 2 + COUNT as u64;
         rig.until("applied", |rig| rig.driver.node.replica.engine.status().applied == last).await;
         rig.ticks(10).await;
-        let (mut seen, mut waiting, mut handed) = (Vec::new(), VecDeque::new(), 0);
-        let limit = tuning().max_unapplied_bytes + APPLY_BYTES + 2 * PAYLOAD;
+        let (mut seen, mut waiting, mut delivered) = (Vec::new(), VecDeque::new(), 0);
+        let limit = tuning().max_unapplied_bytes + APPLY_BATCH_BYTES + 2 * PAYLOAD;
         loop {
             for done in rig.completions() {
                 let Completion::Apply { entries, through, bytes } = done else { continue };
-                handed += entries.iter().map(|entry| entry.command.payload().len()).sum::<usize>();
+                delivered += entries.iter().map(|entry| entry.command.payload().len()).sum::<usize>();
                 seen.extend(entries.iter().map(|entry| (entry.index, entry.token)));
                 waiting.push_back((through, bytes));
             }
@@ -619,11 +628,11 @@ fn c1_an_application_that_falls_behind_is_handed_no_more_until_it_catches_up() {
             assert!(outstanding <= limit, "{outstanding} bytes are waiting for the application");
             let Some((through, bytes)) = waiting.pop_front() else { break };
             rig.port.cursor.set_applied(through);
-            rig.port.completions.consumed(bytes);
-            rig.port.inbox.nudge();
+            rig.port.completions.mark_applied(bytes);
+            rig.port.inbox.wake_driver();
             let _ = rig.driver.round().unwrap();
         }
-        assert_eq!(handed, COUNT * PAYLOAD);
+        assert_eq!(delivered, COUNT * PAYLOAD);
         let expected = (0..COUNT as u64).map(|token| (3 + token, Some(token)));
         assert_eq!(seen, expected.collect::<Vec<_>>(), "all of it, in order, once");
         assert_eq!(rig.port.cursor.applied(), last);
@@ -636,8 +645,8 @@ struct RigGroup {
     port: Port,
     /// The bytes of each batch that its application has not applied yet.
     waiting: VecDeque<usize>,
-    /// How many commands it was handed.
-    handed: usize,
+    /// How many commands the driver has delivered to its application.
+    delivered: usize,
 }
 
 impl RigGroup {
@@ -646,7 +655,7 @@ impl RigGroup {
         self.port.completions.take(&mut taken);
         for done in taken {
             if let Completion::Apply { entries, bytes, .. } = done {
-                self.handed += entries.len();
+                self.delivered += entries.len();
                 self.waiting.push_back(bytes);
             }
         }
@@ -654,7 +663,7 @@ impl RigGroup {
 }
 
 #[test]
-fn c1_applications_of_groups_share_their_room_and_none_holds_up_another() {
+fn c1_groups_share_the_limit_of_unapplied_bytes_and_do_not_block_each_other() {
     const GROUPS: u64 = 16;
     const COUNT: usize = 40;
     const PAYLOAD: usize = 4 << 10;
@@ -675,7 +684,7 @@ fn c1_applications_of_groups_share_their_room_and_none_holds_up_another() {
             for token in 0..COUNT as u64 {
                 port.inbox.propose(Proposal { token, command: Command::new(&[0; PAYLOAD]), deadline_ns: None });
             }
-            groups.push(RigGroup { id, port, waiting: VecDeque::new(), handed: 0 });
+            groups.push(RigGroup { id, port, waiting: VecDeque::new(), delivered: 0 });
         }
         let is_applied = |rig: &Rig, id| rig.driver.node.group(id).unwrap().engine.status().applied > COUNT as u64;
         rig.until("applied", |rig| groups.iter().all(|group| is_applied(rig, group.id))).await;
@@ -686,17 +695,17 @@ fn c1_applications_of_groups_share_their_room_and_none_holds_up_another() {
         let most = tuning().max_unapplied_bytes * 5 / 4 + GROUPS as usize * 2 * PAYLOAD;
         assert!(all <= most, "{all} bytes are waiting where {most} may");
         assert_eq!(rig.port.completions.unapplied_bytes_of_groups(), all);
-        assert!(groups.iter().all(|group| (1..COUNT).contains(&group.handed)), "each has some, and none has all");
+        assert!(groups.iter().all(|group| (1..COUNT).contains(&group.delivered)), "each has some, and none has all");
         // One application continues while the others hang. It wakes its node only if it has to.
         let mut last = groups.pop().unwrap();
         while let Some(bytes) = last.waiting.pop_front() {
-            if last.port.completions.consumed(bytes) == 0 && last.port.completions.has_withheld() {
-                last.port.inbox.nudge();
+            if last.port.completions.mark_applied(bytes) == 0 && last.port.completions.has_withheld() {
+                last.port.inbox.wake_driver();
             }
             let _ = rig.driver.round().unwrap();
             last.take();
         }
-        assert_eq!(last.handed, COUNT);
+        assert_eq!(last.delivered, COUNT);
         // Entries of closed groups no longer count towards the shared limit.
         let left = groups.iter().flat_map(|group| &group.waiting).sum::<usize>();
         assert_eq!(rig.port.completions.unapplied_bytes_of_groups(), left);
@@ -707,7 +716,7 @@ fn c1_applications_of_groups_share_their_room_and_none_holds_up_another() {
 }
 
 #[test]
-fn c5_a_reader_that_saw_the_cursor_move_is_answered_with_what_it_saw_applied() {
+fn c5_a_read_of_applied_entries_includes_those_that_the_application_has_just_applied() {
     run(async {
         let mut rig = Rig::new(1);
         rig.propose(1, b"x");

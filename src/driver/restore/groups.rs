@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::anew::Renewal;
+use super::initial_state::RestoreParams;
 use super::RestoreError;
 use crate::engine::group_table::{Group, GroupTable};
 use crate::engine::NodeId;
@@ -49,7 +49,7 @@ pub(super) fn table(
 /// Writes the snapshots of all groups besides the first one. Several threads do this, because each waits for the disk
 /// most of the time, and there can be thousands of groups.
 pub(super) fn write(
-    renewal: &Renewal<'_>,
+    params: &RestoreParams<'_>,
     backup: &Backup,
     snapshots: &dyn SnapshotStore,
 ) -> Result<Vec<GroupWrite>, RestoreError> {
@@ -57,7 +57,7 @@ pub(super) fn write(
     let write_next = || -> Result<Option<GroupWrite>, RestoreError> {
         let Some(opened) = backup.open_group(next.fetch_add(1, Ordering::Relaxed)) else { return Ok(None) };
         let opened = opened?;
-        renewal.begin(opened.as_ref(), opened.name().group)?.new.write(&opened, snapshots).map(Some)
+        params.plan_group(opened.as_ref(), opened.name().group)?.new.write(&opened, snapshots).map(Some)
     };
     let write_all = || {
         let written = std::iter::from_fn(|| write_next().transpose()).collect::<Result<Vec<_>, _>>();
@@ -65,11 +65,11 @@ pub(super) fn write(
         written.inspect_err(|_| next.store(usize::MAX / 2, Ordering::Relaxed))
     };
     std::thread::scope(|scope| {
-        let helpers = (1..WRITERS).map_while(|_| std::thread::Builder::new().spawn_scoped(scope, write_all).ok());
-        let helpers = helpers.collect::<Vec<_>>();
+        let threads = (1..WRITERS).map_while(|_| std::thread::Builder::new().spawn_scoped(scope, write_all).ok());
+        let threads = threads.collect::<Vec<_>>();
         let mut written = write_all()?;
-        for helper in helpers {
-            written.extend(helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+        for writer_thread in threads {
+            written.extend(writer_thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
         }
         Ok(written)
     })

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::ConfState;
 
-use super::anew::{begin_anew, beyond, EPOCH_S, LOST_ENTRIES};
+use super::initial_state::{initial_meta, start_position, EPOCH_S, LOST_ENTRIES};
 use super::*;
 use crate::driver::inspect::inspect;
 use crate::driver::start::resume;
@@ -15,8 +15,8 @@ use crate::engine::membership::{Membership, RECOVERY_SHIFT};
 use crate::engine::snapshot::Meta;
 use crate::engine::GroupId;
 use crate::storage::disk;
-use crate::storage::snapshot::backup::{BackupWriter, Missing};
-use crate::storage::snapshot::{self, Form, Head};
+use crate::storage::snapshot::backup::{BackupWriter, MissingGroups};
+use crate::storage::snapshot::{self, Head, SnapshotForm};
 
 /// The snapshot of each group in a backup is at this index plus the group's id.
 const INDEX: u64 = 500;
@@ -43,18 +43,19 @@ fn meta() -> Meta {
     for (index, owner, name) in [(400, 1, "import"), (401, 2, "import"), (402, 9, "export")] {
         acquire(&mut coordination, owner, LogPosition { index, timestamp_ns: 5, recoveries: 2 }, name);
     }
-    let mut membership = Membership::founded(&[1, 2, 3], &BTreeMap::new());
+    let mut membership = Membership::from_founders(&[1, 2, 3], &BTreeMap::new());
     membership.incarnation = 2 << RECOVERY_SHIFT;
     let conf_state = ConfState { voters: vec![1, 2, 3], ..Default::default() };
     Meta { conf_state, timestamp_ns: 77, membership, coordination, ..Default::default() }
 }
 
 /// Writes a backup with this state, and with these other groups.
-fn backup_with(home: &Path, meta: &Meta, groups: &[GroupId], missing: Missing) -> PathBuf {
+fn backup_with(home: &Path, meta: &Meta, groups: &[GroupId], missing: MissingGroups) -> PathBuf {
     let (opened, file) = (disk::open(&home.join("former")).unwrap(), home.join("backup"));
     let mut backup = BackupWriter::begin(&file).unwrap();
     for group in [FIRST_GROUP].iter().chain(groups) {
-        let head = Head { group: *group, index: INDEX + group, term: TERM, form: Form::Chunks, meta: meta.encode() };
+        let head =
+            Head { group: *group, index: INDEX + group, term: TERM, form: SnapshotForm::Chunks, meta: meta.encode() };
         let mut writer = opened.snapshots.create(&head).unwrap();
         writer.write_chunk(b"one").unwrap();
         writer.write_chunk(b"two").unwrap();
@@ -69,7 +70,7 @@ fn backup_with(home: &Path, meta: &Meta, groups: &[GroupId], missing: Missing) -
 
 /// Writes a backup with this state.
 fn backup(home: &Path, meta: &Meta) -> PathBuf {
-    backup_with(home, meta, &[], Missing::default())
+    backup_with(home, meta, &[], MissingGroups::default())
 }
 
 /// The state of a cluster with groups 7, 8 and 9. Group 8 has two replicas.
@@ -87,23 +88,23 @@ fn founder() -> Founder {
 }
 
 #[test]
-fn m4_a_cluster_begins_behind_all_that_was_seen_of_the_former_one() {
+fn m4_a_restored_cluster_begins_above_the_indexes_terms_and_tokens_of_the_former_one() {
     let home = tempfile::tempdir().unwrap();
     let (file, meta) = (backup(home.path(), &meta()), meta());
     let opened = backup::open(&file).unwrap();
-    let drawn = StartNonces::new().unwrap();
+    let nonces = StartNonces::new().unwrap();
     let (mut last, mut last_token) =
         ((INDEX, TERM), LogPosition { index: 1 << 40, timestamp_ns: 0, recoveries: 4 }.token());
     // Restores the same backup again a second later.
     for (number, now_ns) in [NOW_NS, NOW_NS + 1_000_000_000].into_iter().enumerate() {
         let dir = home.path().join(number.to_string());
-        let restored = write(&file, &opened, &dir, &founder(), &drawn, now_ns).unwrap();
+        let restored = write(&file, &opened, &dir, &founder(), &nonces, now_ns).unwrap();
         assert_eq!((restored.index, restored.former), (INDEX + 1, vec![1, 2, 3]));
         let report = inspect(&dir, None).unwrap();
         assert_eq!(report.damage, Vec::<String>::new());
         let replicated = report.replicated.unwrap();
         assert_eq!((replicated.conf_state.voters, replicated.timestamp_ns), (vec![5], meta.timestamp_ns));
-        assert!(replicated.sessions.figures().is_empty());
+        assert!(replicated.sessions.statuses().is_empty());
         let begin = (replicated.index, report.log.unwrap().truncated_term);
         assert_eq!(begin.0, restored.begin);
         assert!(begin.0 > last.0 + 60_000 && begin.1 > last.1, "{begin:?} behind {last:?}");
@@ -117,19 +118,19 @@ fn m4_a_cluster_begins_behind_all_that_was_seen_of_the_former_one() {
 /// The index of a restored cluster is already derived from the date.
 #[test]
 fn m4_a_backup_of_a_restored_cluster_can_be_restored_twice_as_well() {
-    let (mut last, _) = beyond(INDEX, TERM, NOW_NS).unwrap().unwrap();
+    let (mut last, _) = start_position(INDEX, TERM, NOW_NS).unwrap().unwrap();
     let index = last + 1_000;
     for minutes in [10, 20, 30] {
-        let (begin, _) = beyond(index, TERM, NOW_NS + minutes * 60_000_000_000).unwrap().unwrap();
+        let (begin, _) = start_position(index, TERM, NOW_NS + minutes * 60_000_000_000).unwrap().unwrap();
         assert!(begin > last + 1_000_000, "{begin} behind {last}");
         last = begin;
     }
 }
 
 #[test]
-fn m4_groups_begin_anew_behind_all_that_was_seen_of_them_with_the_founder_alone() {
+fn m4_restored_groups_begin_above_their_former_indexes_with_the_founder_as_only_member() {
     let home = tempfile::tempdir().unwrap();
-    let missing = Missing { removed: vec![9], without_copy: Vec::new() };
+    let missing = MissingGroups { removed: vec![9], without_copy: Vec::new() };
     let file = backup_with(home.path(), &meta_with_groups(), &[7, 8], missing);
     let dir = home.path().join("new");
     let restored = restore(&file, &dir, &founder()).unwrap();
@@ -148,14 +149,14 @@ fn m4_groups_begin_anew_behind_all_that_was_seen_of_them_with_the_founder_alone(
     let table = read(FIRST_GROUP).1.groups;
     assert_eq!(table.iter().map(|(id, _)| id).collect::<Vec<_>>(), [7, 8]);
     // Nodes that join can have the ids of former founders.
-    assert!(table.iter().all(|(_, group)| group.founders == [5] && group.is_on(5)));
+    assert!(table.iter().all(|(_, group)| group.founders == [5] && group.has_replica_on(5)));
     let placement = table.get(8).unwrap().placement.clone().unwrap();
     assert_eq!((placement.replicas, placement.hosts, placement.leaving), (2, vec![5], vec![]));
     for group in [7, 8] {
         let ((begin, term), meta, chunks) = read(group);
         assert!(begin > INDEX + LOST_ENTRIES && term > TERM, "{begin} in term {term}");
         assert_eq!((meta.conf_state.voters, meta.membership.members.into_keys().collect()), (vec![5], vec![5]));
-        assert!(meta.coordination.held(usize::MAX, None).is_empty());
+        assert!(meta.coordination.list_held(usize::MAX, None).is_empty());
         assert_eq!(chunks, [b"one", b"two"]);
     }
 }
@@ -168,7 +169,7 @@ fn groups_that_a_backup_lacks_are_named() {
     let file = backup(home.path(), &meta_with_groups());
     let restored = restore(&file, &home.path().join("one"), &founder()).unwrap();
     assert_eq!((restored.groups, restored.groups_without_copy), (0, named(&["north", "south", "west"])));
-    let missing = Missing { removed: vec![7], without_copy: vec![9] };
+    let missing = MissingGroups { removed: vec![7], without_copy: vec![9] };
     let file = backup_with(home.path(), &meta_with_groups(), &[8], missing);
     let restored = restore(&file, &home.path().join("two"), &founder()).unwrap();
     assert_eq!((restored.groups, restored.groups_without_copy), (1, named(&["west"])));
@@ -178,7 +179,7 @@ fn groups_that_a_backup_lacks_are_named() {
 fn a_backup_with_groups_that_its_cluster_did_not_have_is_refused() {
     let home = tempfile::tempdir().unwrap();
     for groups in [&[7, 8, 9, 10][..], &[7, 8, 9, 7]] {
-        let file = backup_with(home.path(), &meta_with_groups(), groups, Missing::default());
+        let file = backup_with(home.path(), &meta_with_groups(), groups, MissingGroups::default());
         let error = restore(&file, &home.path().join("new"), &founder()).unwrap_err();
         assert!(matches!(error, RestoreError::Groups { .. }), "{error}");
         assert!(!home.path().join("new").exists());
@@ -186,18 +187,18 @@ fn a_backup_with_groups_that_its_cluster_did_not_have_is_refused() {
 }
 
 #[test]
-fn what_another_process_has_begun_there_stays() {
+fn a_directory_that_another_process_has_begun_to_use_is_refused() {
     let home = tempfile::tempdir().unwrap();
     let file = backup(home.path(), &meta());
-    let (dir, drawn) = (home.path().join("new"), StartNonces::new().unwrap());
+    let (dir, nonces) = (home.path().join("new"), StartNonces::new().unwrap());
     let node = disk::open(&dir).unwrap();
     let opened = backup::open(&file).unwrap();
-    let error = write(&file, &opened, &dir, &founder(), &drawn, NOW_NS).unwrap_err();
+    let error = write(&file, &opened, &dir, &founder(), &nonces, NOW_NS).unwrap_err();
     assert!(matches!(error, RestoreError::Storage(StorageError::Locked { .. })), "{error}");
     drop(node);
-    write(&file, &opened, &dir, &founder(), &drawn, NOW_NS).unwrap();
-    let error = write(&file, &opened, &dir, &founder(), &drawn, NOW_NS).unwrap_err();
-    assert!(matches!(error, RestoreError::Taken { .. }), "{error}");
+    write(&file, &opened, &dir, &founder(), &nonces, NOW_NS).unwrap();
+    let error = write(&file, &opened, &dir, &founder(), &nonces, NOW_NS).unwrap_err();
+    assert!(matches!(error, RestoreError::NotEmpty { .. }), "{error}");
 }
 
 #[test]
@@ -208,8 +209,8 @@ fn l1_locks_of_the_former_cluster_are_free_and_ticks_are_remembered() {
     command.set_origin(9, 1, 2);
     let position = LogPosition { index: 450, timestamp_ns: 6, recoveries: 2 };
     before.coordination.apply(position, &command.header(), tick.clone());
-    let mut after = begin_anew(before, 5, 50, 9_000).coordination;
-    assert!(after.held(usize::MAX, None).is_empty());
+    let mut after = initial_meta(before, 5, 50, 9_000).coordination;
+    assert!(after.list_held(usize::MAX, None).is_empty());
     let position = LogPosition { index: 9_001, timestamp_ns: 78, recoveries: 6 };
     assert_eq!(acquire(&mut after, 5, position, "import"), position.token());
     assert_eq!(acquire(&mut after, 6, position, "export"), position.token());
@@ -219,7 +220,7 @@ fn l1_locks_of_the_former_cluster_are_free_and_ticks_are_remembered() {
 }
 
 #[test]
-fn a_node_goes_on_from_it() {
+fn a_node_starts_from_a_restored_directory() {
     let home = tempfile::tempdir().unwrap();
     let file = backup(home.path(), &meta());
     restore(&file, &home.path().join("5"), &founder()).unwrap();
@@ -232,30 +233,30 @@ fn a_node_goes_on_from_it() {
 }
 
 #[test]
-fn what_is_in_the_way_or_wrong_leaves_the_directory_as_it_was() {
+fn a_refused_restore_leaves_the_directory_unchanged() {
     let home = tempfile::tempdir().unwrap();
     let file = backup(home.path(), &meta());
     let dir = home.path().join("new");
     fs::create_dir(&dir).unwrap();
     fs::create_dir(dir.join(LOST_AND_FOUND)).unwrap();
-    let there = |dir: &Path| fs::read_dir(dir).unwrap().map(|it| it.unwrap().file_name()).collect::<Vec<_>>();
-    let (opened, drawn) = (backup::open(&file).unwrap(), StartNonces::new().unwrap());
-    let error = write(&file, &opened, &dir, &founder(), &drawn, 1_000_000_000).unwrap_err();
+    let list = |dir: &Path| fs::read_dir(dir).unwrap().map(|it| it.unwrap().file_name()).collect::<Vec<_>>();
+    let (opened, nonces) = (backup::open(&file).unwrap(), StartNonces::new().unwrap());
+    let error = write(&file, &opened, &dir, &founder(), &nonces, 1_000_000_000).unwrap_err();
     assert!(matches!(error, RestoreError::Clock(1)), "{error}");
 
-    let newer = home.path().join("newer");
+    let truncated = home.path().join("newer");
     let mut bytes = fs::read(&file).unwrap();
     bytes.truncate(100);
-    fs::write(&newer, &bytes).unwrap();
-    for position in [dir.clone(), home.path().join("none")] {
-        let error = restore(&newer, &position, &founder()).unwrap_err();
-        assert!(error.to_string().contains("is not a complete backup") && !error.is_of_directory(), "{error}");
+    fs::write(&truncated, &bytes).unwrap();
+    for target in [dir.clone(), home.path().join("none")] {
+        let error = restore(&truncated, &target, &founder()).unwrap_err();
+        assert!(error.to_string().contains("is not a complete backup") && !error.is_directory_error(), "{error}");
     }
-    assert_eq!((there(&dir), home.path().join("none").exists()), (vec![LOST_AND_FOUND.into()], false));
+    assert_eq!((list(&dir), home.path().join("none").exists()), (vec![LOST_AND_FOUND.into()], false));
 
     restore(&file, &dir, &founder()).unwrap();
     let error = restore(&file, &dir, &founder()).unwrap_err();
-    assert!(matches!(error, RestoreError::Taken { .. }) && error.is_of_directory(), "{error}");
+    assert!(matches!(error, RestoreError::NotEmpty { .. }) && error.is_directory_error(), "{error}");
     assert_eq!(inspect(&dir, None).unwrap().damage, Vec::<String>::new());
 }
 
@@ -271,14 +272,14 @@ fn a_path_through_a_missing_folder_does_not_make_a_directory_new() {
 }
 
 #[test]
-fn what_fails_half_way_is_taken_away_again() {
+fn the_files_of_a_failed_restore_are_removed() {
     let home = tempfile::tempdir().unwrap();
-    for was_there in [true, false] {
+    for dir_existed in [true, false] {
         let dir = home.path().join("new");
         fs::create_dir_all(dir.join("log")).unwrap();
         fs::write(dir.join("LOCK"), b"").unwrap();
-        clear(&dir, was_there);
-        assert_eq!(dir.exists(), was_there);
+        clear(&dir, dir_existed);
+        assert_eq!(dir.exists(), dir_existed);
         assert_eq!(fs::read_dir(&dir).into_iter().flatten().count(), 0);
     }
 }

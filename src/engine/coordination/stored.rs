@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 
-use super::{Claim, ClaimId, Coordination, CoordinationAction, Holder, Name, Owner, Tick, WaitingClaim};
+use super::{Claim, ClaimId, Coordination, CoordinationAction, Holder, NameState, Owner, Tick, WaitingClaim};
 use crate::engine::NodeId;
 
 /// A [`CoordinationAction`] in a command.
@@ -28,10 +28,11 @@ struct WireCoordinationAction {
     is_done: bool,
 }
 
-/// Fields that later builds have added to [`WireCoordinationAction`], in the same bytes. They are decoded separately.
-/// Older builds ignore them, so an invalid value must not make the action invalid: replicas of two builds would differ.
+/// Fields that later builds have added to [`WireCoordinationAction`]. They follow it in the same payload, and are
+/// decoded separately. Older builds ignore them, so an invalid value must not make the action invalid: replicas of two
+/// builds would differ.
 #[derive(Clone, PartialEq, Message)]
-struct WireAddition {
+struct WireActionExtension {
     #[prost(uint64, tag = "9")]
     keep_ns: u64,
     #[prost(string, tag = "10")]
@@ -41,28 +42,28 @@ struct WireAddition {
 impl CoordinationAction {
     /// Encodes the action as a command's payload.
     pub fn encode(&self) -> Vec<u8> {
-        let mut addition = WireAddition::default();
+        let mut extension = WireActionExtension::default();
         let wire = match self.clone() {
             Self::Acquire { claim, name, permits, ttl_ns, note } => {
-                addition.note = note;
+                extension.note = note;
                 WireCoordinationAction { verb: 1, claim, name, permits, ttl_ns, ..Default::default() }
             }
             Self::Release { claim } => WireCoordinationAction { verb: 2, claim, ..Default::default() },
             Self::Renew => WireCoordinationAction { verb: 3, ..Default::default() },
             Self::Tick { claim, at_ns, is_replicated, is_done, keep_ns } => {
-                addition.keep_ns = keep_ns;
+                extension.keep_ns = keep_ns;
                 WireCoordinationAction { verb: 4, claim, at_ns, is_replicated, is_done, ..Default::default() }
             }
             Self::FinishTick { claim, at_ns } => WireCoordinationAction { verb: 5, claim, at_ns, ..Default::default() },
         };
-        [wire.encode_to_vec(), addition.encode_to_vec()].concat()
+        [wire.encode_to_vec(), extension.encode_to_vec()].concat()
     }
 
     /// Decodes [`Self::encode`]; `None` if it is invalid in this build.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let WireCoordinationAction { verb, claim, name, permits, ttl_ns, at_ns, is_replicated, is_done } =
             WireCoordinationAction::decode(bytes).ok()?;
-        let WireAddition { keep_ns, note } = WireAddition::decode(bytes).unwrap_or_default();
+        let WireActionExtension { keep_ns, note } = WireActionExtension::decode(bytes).unwrap_or_default();
         Some(match verb {
             1 if permits > 0 && ttl_ns > 0 => Self::Acquire { claim, name, permits, ttl_ns, note },
             2 => Self::Release { claim },
@@ -132,12 +133,12 @@ struct StoredTick {
     #[prost(uint64, tag = "5")]
     keep_ns: u64,
     #[prost(fixed64, tag = "6")]
-    fades_ns: u64,
+    expires_at_ns: u64,
 }
 
 impl Coordination {
     /// Encodes all claims and ticks for a snapshot.
-    pub fn stored(&self) -> StoredCoordination {
+    pub fn to_stored(&self) -> StoredCoordination {
         let owners = self.owners.iter().map(|(id, owner)| {
             let claims = owner.claims.iter().map(|(claim_id, claim)| {
                 let Claim { name, since, permits, ttl_ns, held_since_ns, note } = claim.clone();
@@ -150,8 +151,8 @@ impl Coordination {
         });
         let ticks = self.names.iter().filter_map(|(name, state)| {
             let Tick { at_ns, token, is_done } = state.tick?;
-            let (keep_ns, fades_ns) = (state.keep_ns, state.fades_ns);
-            Some(StoredTick { name: name.clone(), at_ns, token, is_done, keep_ns, fades_ns })
+            let (keep_ns, expires_at_ns) = (state.keep_ns, state.expires_at_ns);
+            Some(StoredTick { name: name.clone(), at_ns, token, is_done, keep_ns, expires_at_ns })
         });
         StoredCoordination { owners: owners.collect(), ticks: ticks.collect() }
     }
@@ -159,20 +160,20 @@ impl Coordination {
     /// A digest of all claims and ticks.
     #[cfg(feature = "sim")]
     pub fn digest(&self) -> u64 {
-        use crate::engine::core::fold;
-        self.stored().encode_to_vec().into_iter().fold(0, |digest, byte| fold(digest, u64::from(byte)))
+        use crate::engine::core::mix_digest;
+        self.to_stored().encode_to_vec().into_iter().fold(0, |digest, byte| mix_digest(digest, u64::from(byte)))
     }
 
-    /// Decodes [`Self::stored`]; `None` if it is invalid.
+    /// Decodes [`Self::to_stored`]; `None` if it is invalid.
     pub fn from_stored(stored: StoredCoordination) -> Option<Self> {
-        let mut names = BTreeMap::<String, Name>::new();
+        let mut names = BTreeMap::<String, NameState>::new();
         let mut owners = BTreeMap::new();
         for StoredOwner { id, boot, renewed_ns, claims } in stored.owners {
             let mut owner = Owner::new(boot, renewed_ns);
             for StoredClaim { id: claim, name, since, permits, ttl_ns, token, held_since_ns, note } in claims {
                 let state = names.entry(name.clone()).or_default();
                 let is_new = match token {
-                    0 => state.line.insert(since, WaitingClaim { owner: id, claim, permits }).is_none(),
+                    0 => state.wait_queue.insert(since, WaitingClaim { owner: id, claim, permits }).is_none(),
                     token => {
                         state.holders.push(Holder { owner: id, claim, token });
                         true
@@ -187,25 +188,25 @@ impl Coordination {
                 return None;
             }
         }
-        let mut fading = BTreeSet::new();
-        for StoredTick { name: key, at_ns, token, is_done, keep_ns, fades_ns } in stored.ticks {
+        let mut unused_names_by_expiry = BTreeSet::new();
+        for StoredTick { name: key, at_ns, token, is_done, keep_ns, expires_at_ns } in stored.ticks {
             let name = names.entry(key.clone()).or_default();
             name.tick = Some(Tick { at_ns, token, is_done });
             name.keep_ns = keep_ns;
-            if fades_ns > 0 && name.holders.is_empty() {
-                name.fades_ns = fades_ns;
-                fading.insert((fades_ns, key));
+            if expires_at_ns > 0 && name.holders.is_empty() {
+                name.expires_at_ns = expires_at_ns;
+                unused_names_by_expiry.insert((expires_at_ns, key));
             }
         }
-        // In the order in which the holders got the name, as before the encoding.
+        // Restore the order in which the holders got the name.
         for name in names.values_mut() {
             name.holders.sort_by_key(|holder| {
                 let since = owners.get(&holder.owner).and_then(|owner: &Owner| owner.claims.get(&holder.claim));
                 (holder.token, since.map(|claim| claim.since))
             });
         }
-        let lapsing = owners.iter().map(|(id, owner)| (owner.lapses_ns(), *id));
-        let lapsing = lapsing.filter(|(at_ns, _)| *at_ns < u64::MAX).collect();
-        Some(Self { names, owners, lapsing, fading })
+        let owners_by_expiry = owners.iter().map(|(id, owner)| (owner.lapses_ns(), *id));
+        let owners_by_expiry = owners_by_expiry.filter(|(at_ns, _)| *at_ns < u64::MAX).collect();
+        Some(Self { names, owners, owners_by_expiry, unused_names_by_expiry })
     }
 }

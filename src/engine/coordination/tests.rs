@@ -74,13 +74,13 @@ fn the_table_lists_holders_and_since_when() {
         waiting,
         note: format!("claim {claim}"),
     };
-    assert_eq!(log.table.held(9, None), [held(1, 7, 1, 10, 1), held(2, 8, 2, 20, 1)]);
-    assert_eq!((log.table.held(1, None).len(), log.table.claims_of(3), log.table.claims_of(4)), (1, 1, 0));
+    assert_eq!(log.table.list_held(9, None), [held(1, 7, 1, 10, 1), held(2, 8, 2, 20, 1)]);
+    assert_eq!((log.table.list_held(1, None).len(), log.table.claim_count(3), log.table.claim_count(4)), (1, 1, 0));
     log.at(40).release(1, 7);
     let after = [held(2, 8, 2, 20, 0), held(3, 9, 4, 40, 0)];
-    assert_eq!(log.table.held(9, None), after);
-    assert_eq!(Coordination::from_stored(log.table.stored()).unwrap().held(9, None), after);
-    assert_eq!((log.table.held(9, Some("a")).len(), log.table.held(9, Some("b")).len()), (2, 0));
+    assert_eq!(log.table.list_held(9, None), after);
+    assert_eq!(Coordination::from_stored(log.table.to_stored()).unwrap().list_held(9, None), after);
+    assert_eq!((log.table.list_held(9, Some("a")).len(), log.table.list_held(9, Some("b")).len()), (2, 0));
     assert_eq!(log.table.ttl_ns(&after[0].holder), TTL);
 }
 
@@ -93,7 +93,7 @@ fn the_first_in_the_log_holds_and_the_others_follow_in_order() {
     assert_eq!(log.acquire(1, 7, 1), ClaimAnswer::Holds(1), "asked again, it is the same claim");
     log.release(1, 7);
     assert_eq!(log.holders(), [(2, 5)]);
-    assert_eq!(log.events[1], CoordinationEvent::Gone(1, 7));
+    assert_eq!(log.events[1], CoordinationEvent::Ended(1, 7));
     assert!(log.events.contains(&CoordinationEvent::Holds(Holder { owner: 2, claim: 7, token: 5 })));
     log.release(3, 7);
     log.release(2, 7);
@@ -118,26 +118,26 @@ fn a_semaphore_has_as_many_holders_as_permits_and_serves_in_order() {
 }
 
 #[test]
-fn l1_what_is_not_renewed_lapses_at_its_time_and_not_before() {
+fn l1_a_claim_that_is_not_renewed_expires_at_its_time_and_not_before() {
     let mut log = Log::default();
     log.at(50).acquire(1, 1, 1);
     log.at(60).acquire(2, 1, 1);
     log.at(140).act(2, 1, CoordinationAction::Renew);
-    assert_eq!(log.table.lapses_ns(), 150);
+    assert_eq!(log.table.next_claim_expiry_ns(), 150);
     log.position.timestamp_ns = 149;
-    assert_eq!(log.table.pass(log.position), []);
+    assert_eq!(log.table.advance_time(log.position), []);
     log.position.index += 1;
     log.position.timestamp_ns = 150;
-    let events = log.table.pass(log.position);
-    assert!(events.contains(&CoordinationEvent::Gone(1, 1)), "{events:?}");
+    let events = log.table.advance_time(log.position);
+    assert!(events.contains(&CoordinationEvent::Ended(1, 1)), "{events:?}");
     assert_eq!(log.holders(), [(2, 4)]);
-    assert_eq!(log.table.lapses_ns(), 240);
+    assert_eq!(log.table.next_claim_expiry_ns(), 240);
     assert_eq!(log.at(170).act(1, 1, CoordinationAction::Renew), ClaimAnswer::Done);
-    assert_eq!(log.table.answer_now(1, 1), ClaimAnswer::Lapsed, "too late is too late");
+    assert_eq!(log.table.claim_state(1, 1), ClaimAnswer::NotHeld, "too late is too late");
 }
 
 #[test]
-fn l1_a_renewal_that_comes_when_its_claims_have_lapsed_does_not_revive_them() {
+fn l1_a_renewal_does_not_revive_expired_claims() {
     let mut log = Log::default();
     log.at(0).acquire(1, 1, 1);
     log.at(TTL).act(1, 1, CoordinationAction::Renew);
@@ -145,7 +145,7 @@ fn l1_a_renewal_that_comes_when_its_claims_have_lapsed_does_not_revive_them() {
 }
 
 #[test]
-fn a_new_start_frees_what_the_former_one_held_and_may_use_its_numbers() {
+fn a_new_boot_releases_the_claims_of_the_former_one_and_may_reuse_their_ids() {
     let mut log = Log::default();
     log.acquire(1, 1, 1);
     log.acquire(2, 1, 1);
@@ -167,7 +167,7 @@ fn l2_a_tick_is_claimed_once_and_only_by_the_holder() {
     assert_eq!(log.tick(1, 1, 900), answer(900, 3, false, true));
     assert_eq!(log.tick(1, 1, 900), answer(900, 3, false, false));
     assert_eq!(log.tick(1, 1, 1001), answer(900, 3, false, false), "it is not due yet");
-    assert_eq!(log.tick(2, 1, 950), ClaimAnswer::Lapsed, "it waits");
+    assert_eq!(log.tick(2, 1, 950), ClaimAnswer::NotHeld, "it waits");
     log.release(1, 1);
     assert_eq!(
         log.tick(2, 1, 900),
@@ -191,41 +191,43 @@ fn ticks_of_an_unused_timer_are_forgotten_at_their_time_and_not_before() {
     log.at(20).release(1, 1);
     assert_eq!(log.table.earliest_expiry_ns(), 1020);
     log.position.timestamp_ns = 1019;
-    log.table.pass(log.position);
+    log.table.advance_time(log.position);
     assert!(!log.table.is_empty());
     // A new holder continues after the last tick, and the tick no longer expires.
     log.acquire(2, 1, 1);
     log.at(1090).act(2, 1, CoordinationAction::Renew);
     let ClaimAnswer::Tick { tick: last, .. } = log.act(2, 1, tick(0)) else { panic!("it holds") };
-    assert_eq!((last.at_ns, log.table.fading.len()), (10, 0));
+    assert_eq!((last.at_ns, log.table.unused_names_by_expiry.len()), (10, 0));
     log.release(2, 1);
-    let table = Coordination::from_stored(log.table.stored()).unwrap();
+    let table = Coordination::from_stored(log.table.to_stored()).unwrap();
     assert_eq!(table, log.table);
     log.position.timestamp_ns = 2090;
-    log.table.pass(log.position);
+    log.table.advance_time(log.position);
     assert_eq!(log.table, Coordination::default());
 }
 
 #[test]
-fn a_lost_answer_is_what_the_table_knows() {
+fn a_lost_answer_is_reconstructed_from_the_table() {
     let mut log = Log::default();
     let acquire =
         |claim| CoordinationAction::Acquire { claim, name: "a".into(), permits: 1, ttl_ns: TTL, note: String::new() };
     let tick = |at_ns| CoordinationAction::Tick { claim: 1, at_ns, is_replicated: true, is_done: false, keep_ns: 0 };
     log.at(1000).acquire(1, 1, 1);
     log.acquire(2, 1, 1);
-    assert_eq!(log.table.answer_again(1, &acquire(1), 1000), ClaimAnswer::Holds(1));
-    assert_eq!(log.table.answer_again(2, &acquire(1), 1000), ClaimAnswer::Waits);
-    assert_eq!(log.table.answer_again(3, &acquire(1), 1000), ClaimAnswer::Lapsed);
+    assert_eq!(log.table.answer_for_duplicate(1, &acquire(1), 1000), ClaimAnswer::Holds(1));
+    assert_eq!(log.table.answer_for_duplicate(2, &acquire(1), 1000), ClaimAnswer::Waits);
+    assert_eq!(log.table.answer_for_duplicate(3, &acquire(1), 1000), ClaimAnswer::NotHeld);
     for at_ns in [900, 1001] {
         let answer = log.act(1, 1, tick(at_ns));
-        assert_eq!(log.table.answer_again(1, &tick(at_ns), 1000), answer, "{at_ns}");
+        assert_eq!(log.table.answer_for_duplicate(1, &tick(at_ns), 1000), answer, "{at_ns}");
     }
-    assert_eq!(log.table.answer_again(2, &tick(900), 1000), ClaimAnswer::Lapsed);
+    assert_eq!(log.table.answer_for_duplicate(2, &tick(900), 1000), ClaimAnswer::NotHeld);
     log.release(1, 1);
-    let ClaimAnswer::Tick { is_claimed, .. } = log.table.answer_again(2, &tick(900), 1000) else { panic!("it holds") };
+    let ClaimAnswer::Tick { is_claimed, .. } = log.table.answer_for_duplicate(2, &tick(900), 1000) else {
+        panic!("it holds")
+    };
     assert!(!is_claimed, "it was the one before");
-    assert_eq!(log.table.answer_again(2, &CoordinationAction::Renew, 1000), ClaimAnswer::Done);
+    assert_eq!(log.table.answer_for_duplicate(2, &CoordinationAction::Renew, 1000), ClaimAnswer::Done);
 }
 
 #[test]
@@ -241,7 +243,7 @@ fn m4_a_token_after_a_recovery_is_greater_than_any_before() {
 }
 
 #[test]
-fn what_another_build_wrote_is_no_action() {
+fn actions_survive_the_round_trip_and_invalid_ones_are_refused() {
     for action in [
         CoordinationAction::Acquire { claim: 1, name: "a".into(), permits: 2, ttl_ns: 3, note: "why".into() },
         CoordinationAction::Release { claim: u64::MAX },
@@ -260,7 +262,7 @@ fn what_another_build_wrote_is_no_action() {
 
 /// Older builds ignore the note of a claim. Replicas of older and newer builds must still make the same decisions.
 #[test]
-fn replicas_that_pass_over_what_was_added_decide_alike() {
+fn replicas_that_ignore_newer_fields_make_the_same_decisions() {
     let note = [&[0x52, 3][..], b"why"].concat();
     let noted = CoordinationAction::Acquire { claim: 1, name: "a".into(), permits: 1, ttl_ns: TTL, note: "why".into() }
         .encode();
@@ -327,7 +329,7 @@ proptest! {
                 Step::Wait(ns) => {
                     log.position.timestamp_ns += ns;
                     log.position.index += 1;
-                    log.events = log.table.pass(log.position);
+                    log.events = log.table.advance_time(log.position);
                 }
                 Step::Restart(origin) => {
                     *boots.entry(origin).or_default() += 1;
@@ -339,7 +341,7 @@ proptest! {
                 let latest = name.holders.last().map_or(usize::MAX, permits);
                 prop_assert!(name.holders.len() <= latest, "{key}: {name:?}");
                 prop_assert!(name.holders.is_sorted_by_key(|holder| holder.token));
-                if let Some(first) = name.line.values().next() {
+                if let Some(first) = name.wait_queue.values().next() {
                     prop_assert!(name.holders.len() >= first.permits as usize, "{key} could move: {name:?}");
                 }
                 let token = name.holders.last().map_or(0, |holder| holder.token);
@@ -348,8 +350,8 @@ proptest! {
                     prop_assert!(token > before || name.holders.len() > 1, "{key}: {before}, then {token}");
                 }
             }
-            prop_assert!(log.table.lapses_ns() > log.position.timestamp_ns);
-            prop_assert_eq!(Coordination::from_stored(log.table.stored()), Some(log.table.clone()));
+            prop_assert!(log.table.next_claim_expiry_ns() > log.position.timestamp_ns);
+            prop_assert_eq!(Coordination::from_stored(log.table.to_stored()), Some(log.table.clone()));
         }
     }
 }

@@ -12,92 +12,92 @@ use crate::engine::keys::KEYS_MAX;
 use crate::engine::leader_state::{LeaderState, TimeEntry};
 use crate::engine::session::Verdict;
 use crate::engine::time::Now;
-use crate::engine::watches::{Answered, Until};
+use crate::engine::watches::{AnsweredCall, WatchUntil};
 use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, NodeId, Token};
 use crate::ids::waits_for_application;
 use crate::mutants::{self, Mutant};
 
-/// The least time between a time entry and the next one for the application's alarm. A time entry has no content, and
-/// only advances replicated time.
-const OVERDUE_PAUSE_NS: u64 = 1_000_000;
+/// A time entry has no content, and only advances replicated time. The application's alarm triggers one no sooner than
+/// this after the previous one.
+const TIME_ENTRY_INTERVAL_MIN_NS: u64 = 1_000_000;
 
 /// The sequence number of the command that [`Engine::release_exited`] appends for a peer. The peer's own commands never
 /// reach this number.
-const LAST_NUMBER: u64 = 1 << 62;
+const RELEASE_COMMAND_NUMBER: u64 = 1 << 62;
 
 impl Engine {
     /// Adds a call of the application that waits until its `claim` is granted or ends; `until` selects which.
-    pub fn handle_claim_watch(&mut self, token: Token, claim: ClaimId, until: Until) {
-        self.handle_clients_claim_watch(token, self.id, claim, until);
+    pub fn handle_claim_watch(&mut self, token: Token, claim: ClaimId, until: WatchUntil) {
+        self.handle_client_claim_watch(token, self.id, claim, until);
     }
 
     /// The same for a claim of a client.
-    pub fn handle_clients_claim_watch(&mut self, token: Token, client: NodeId, claim: ClaimId, until: Until) {
+    pub fn handle_client_claim_watch(&mut self, token: Token, client: NodeId, claim: ClaimId, until: WatchUntil) {
         let answered = self.calls.watches.add_claim(&self.applier.state.coordination, token, (client, claim), until);
-        self.answer(answered);
+        self.answer_calls(answered);
     }
 
     /// Drops calls about claims that their callers have given up.
-    pub fn handle_forgotten(&mut self, is_over: impl Fn(Token) -> bool) {
-        self.calls.watches.forget(is_over);
+    pub fn handle_abandoned_watches(&mut self, is_abandoned: impl Fn(Token) -> bool) {
+        self.calls.watches.drop_abandoned(is_abandoned);
     }
 
     /// Adds a call of the application that waits until the fencing tokens of the holders of lock `name` differ from
     /// `seen`.
     pub fn handle_holders_watch(&mut self, token: Token, name: String, seen: Vec<u64>) {
         let answered = self.calls.watches.add_name(&self.applier.state.coordination, token, name, seen);
-        self.answer(answered);
+        self.answer_calls(answered);
     }
 
     /// Sets the application's alarm: the replicated time at which it needs an entry, or `u64::MAX` for never. The
     /// applications of all replicas set the same time, and the leader appends a time entry when it is due.
     pub fn handle_alarm(&mut self, at_ns: u64) {
         // An alarm that is set after the last time entry needs a new entry, even if the alarm is in the past.
-        let last = self.leading.as_ref().and_then(|leading| leading.time_entry);
-        let earliest_ns = last.map_or(0, |last| last.at_ns.saturating_add(OVERDUE_PAUSE_NS));
+        let last = self.leader_state.as_ref().and_then(|leading| leading.time_entry);
+        let earliest_ns = last.map_or(0, |last| last.at_ns.saturating_add(TIME_ENTRY_INTERVAL_MIN_NS));
         self.applier.queue.alarm_ns = at_ns.max(earliest_ns);
     }
 
-    /// Applies a command about locks, clients or groups ([`CommandKind::is_engines`]).
-    pub(super) fn apply_engines(&mut self, index: u64, bytes: Vec<u8>) -> Result<(), Fault> {
+    /// Applies a command about locks, clients or groups ([`CommandKind::is_for_engine`]).
+    pub(super) fn apply_engine_command(&mut self, index: u64, bytes: Vec<u8>) -> Result<(), Fault> {
         let command = Command::from_bytes(bytes).map_err(|source| Fault::Entry { index, source })?;
         let header = command.header();
         let verdict = self.applier.admit(index, &command)?;
-        self.applier.pass(index);
+        self.applier.advance_past(index);
         let outcome = match (verdict, header.kind) {
-            (Verdict::Fresh, CommandKind::Client) => {
+            (Verdict::Apply, CommandKind::Client) => {
                 let (session, events) = self.applier.apply_session(index, &command)?;
                 Some((ClaimAnswer::Session(session), events))
             }
-            (Verdict::Fresh, CommandKind::Group) => {
+            (Verdict::Apply, CommandKind::Group) => {
                 let founders = self.sorted_conf_state().voters;
                 let (group, changed) = self.applier.apply_group(index, &command, founders)?;
                 // The node adds or removes its replica before the caller learns of the change.
-                self.groups_changed(changed);
+                self.report_changed_groups(changed);
                 Some((ClaimAnswer::Group(group), Vec::new()))
             }
-            (Verdict::Fresh, _) => Some(self.applier.coordinate(index, &command)?),
+            (Verdict::Apply, _) => Some(self.applier.apply_coordination(index, &command)?),
             // A client's command that was applied before: the answer may have been lost with the node that proposed it.
             (Verdict::Repeated, CommandKind::Coordination) if !mutants::on(Mutant::LoseClaimAnswers) => {
-                self.lapse(index);
-                self.applier.answer_again(&command).map(|answer| (answer, Vec::new()))
+                self.expire_claims_and_sessions(index);
+                self.applier.answer_for_duplicate(&command).map(|answer| (answer, Vec::new()))
             }
             _ => None,
         };
         match outcome {
-            Some((answer, events)) => self.settle(&header, answer, &events),
-            None => self.skipped(index, &header, verdict),
+            Some((answer, events)) => self.answer_caller_and_watches(&header, answer, &events),
+            None => self.end_skipped_call(index, &header, verdict),
         }
         Ok(())
     }
 
     /// Reports that groups were created, removed or moved, if there are any.
-    pub(super) fn groups_changed(&mut self, groups: Vec<GroupId>) {
+    pub(super) fn report_changed_groups(&mut self, groups: Vec<GroupId>) {
         self.effects.extend((!groups.is_empty()).then_some(Effect::Groups(groups)));
     }
 
-    /// Whether the engine has yet to apply entries that it had committed before its start. Until then, the table may
-    /// have a group whose log the node has deleted (rule G5).
+    /// Whether the engine has yet to apply entries that were committed before its start. During this replay, the table
+    /// of groups may have a group whose log the node has deleted (rule G5).
     pub fn is_replaying(&self) -> bool {
         self.writes.replays_until.is_some()
     }
@@ -116,31 +116,31 @@ impl Engine {
         &self.applier.state.groups
     }
 
-    fn settle(&mut self, header: &Header, answer: ClaimAnswer, events: &[CoordinationEvent]) {
-        let caller = self.calls.proposals.applied(header);
-        self.answer(caller.map(|(token, _)| (token, answer)));
+    fn answer_caller_and_watches(&mut self, header: &Header, answer: ClaimAnswer, events: &[CoordinationEvent]) {
+        let caller = self.calls.proposals.take_applied(header);
+        self.answer_calls(caller.map(|(token, _)| (token, answer)));
         self.answer_watches(events);
     }
 
     /// Ends the call whose command was skipped, because it was applied before or cannot be applied.
-    pub(super) fn skipped(&mut self, index: u64, header: &Header, verdict: Verdict) {
+    pub(super) fn end_skipped_call(&mut self, index: u64, header: &Header, verdict: Verdict) {
         let failure = match verdict {
-            Verdict::Fresh | Verdict::Skip => return,
+            Verdict::Apply | Verdict::Skip => return,
             Verdict::Repeated => {
-                let caller = self.calls.proposals.applied(header);
-                let overtaken = |(token, deadline_ns)| Effect::Overtaken { token, index, deadline_ns };
-                return self.effects.extend(caller.map(overtaken));
+                let caller = self.calls.proposals.take_applied(header);
+                let without_result = |(token, deadline_ns)| Effect::AppliedWithoutResult { token, index, deadline_ns };
+                return self.effects.extend(caller.map(without_result));
             }
-            Verdict::Ended => Failure::Refused { reason: "the client's session has ended".into() },
-            Verdict::Crowded => Failure::Refused {
+            Verdict::SessionEnded => Failure::Refused { reason: "the client's session has ended".into() },
+            Verdict::TooManyKeys => Failure::Refused {
                 reason: format!(
                     "the cluster remembers {KEYS_MAX} keys already (keys), and takes no command with a new key: propose without \
                      a key, or lower Config.key_lifetime"
                 ),
             },
         };
-        if let Some((token, _)) = self.calls.proposals.applied(header) {
-            self.calls.proposals.key_refusals += u64::from(verdict == Verdict::Crowded);
+        if let Some((token, _)) = self.calls.proposals.take_applied(header) {
+            self.calls.proposals.key_refusals += u64::from(verdict == Verdict::TooManyKeys);
             self.effects.push(Effect::Ended(token, CallEnd::Failed(failure)));
         }
     }
@@ -183,10 +183,10 @@ impl Engine {
                 continue;
             }
             let mut command = Command::of(CommandKind::Client, &SessionAction::Close { client: start.id }.encode());
-            command.set_origin(start.id, start.boot, LAST_NUMBER);
+            command.set_origin(start.id, start.boot, RELEASE_COMMAND_NUMBER);
             command.set_nonce(start.nonce);
             // With this floor, replicas skip all commands of the exited start that reach the log after this one.
-            command.set_floor(LAST_NUMBER);
+            command.set_floor(RELEASE_COMMAND_NUMBER);
             if self.append(leading, vec![command], now) {
                 leading.released.retain(|other| other.id != start.id);
                 leading.released.push(start);
@@ -196,30 +196,30 @@ impl Engine {
 
     /// Ends everything that expires at the entry at `index`.
     ///
-    /// This runs after the entry's command, and still two successive holders cannot get the entry's fencing token (rule
-    /// M4). A client's claims live no longer than its session, so the command has not granted a claim whose session
-    /// ends here.
-    pub(super) fn lapse(&mut self, index: u64) {
-        let events = self.applier.lapse(index);
+    /// This runs after the entry's command. Even so, two successive holders cannot both get the entry's fencing token
+    /// (rule M4): a client's claims live no longer than its session, so the command has not granted a claim whose
+    /// session ends here.
+    pub(super) fn expire_claims_and_sessions(&mut self, index: u64) {
+        let events = self.applier.expire(index);
         self.answer_watches(&events);
     }
 
     /// Answers waiting calls after an installed snapshot has replaced all claims.
-    pub(super) fn claims_installed(&mut self) {
-        let answered = self.calls.watches.replaced(&self.applier.state.coordination);
-        self.answer(answered);
+    pub(super) fn answer_watches_after_install(&mut self) {
+        let answered = self.calls.watches.take_after_install(&self.applier.state.coordination);
+        self.answer_calls(answered);
     }
 
     fn answer_watches(&mut self, events: &[CoordinationEvent]) {
         for event in events {
             let answered = self.calls.watches.take(&self.applier.state.coordination, event);
-            self.answer(answered);
+            self.answer_calls(answered);
         }
     }
 
     /// Answers calls. Each ends once the application has reached the engine's applied index, so that a lock's new
     /// holder sees what the previous holder wrote.
-    pub(super) fn answer(&mut self, answered: impl IntoIterator<Item = Answered>) {
+    pub(super) fn answer_calls(&mut self, answered: impl IntoIterator<Item = AnsweredCall>) {
         let index = self.applier.state.index;
         for (token, answer) in answered {
             self.effects.push(Effect::Ended(token, CallEnd::Answered { index, answer }));
@@ -248,10 +248,12 @@ impl Engine {
         let last_ns = leading.time_entry.map_or(0, |entry| entry.at_ns);
         let clients_ns = self.applier.state.clients.earliest_expiry_ns();
         let table = &self.applier.state.coordination;
-        let due = [table.lapses_ns(), table.forgets_by_ns(), self.applier.queue.alarm_ns, clients_ns].into_iter();
+        let due =
+            [table.next_claim_expiry_ns(), table.tick_cleanup_deadline_ns(), self.applier.queue.alarm_ns, clients_ns]
+                .into_iter();
         match due.filter(|at_ns| *at_ns > last_ns).min() {
             None | Some(u64::MAX) => u64::MAX,
-            Some(at_ns) => leading.stamper.reaches_ns(self.raw.raft.term, at_ns),
+            Some(at_ns) => leading.stamper.boottime_at_stamp_ns(self.raw.raft.term, at_ns),
         }
     }
 }

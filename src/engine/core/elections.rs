@@ -5,8 +5,8 @@ use raft::StateRole;
 
 use super::{Engine, EngineSettings};
 use crate::engine::election_timeout::ElectionTimeout;
-use crate::engine::persist::Persist;
-use crate::engine::succession::Succession;
+use crate::engine::persist::PersistRequest;
+use crate::engine::succession::EarlyCampaign;
 use crate::engine::time::Now;
 use crate::engine::{Effect, Leadership, NodeId};
 use crate::mutants::{self, Mutant};
@@ -17,12 +17,12 @@ const FIRST_ELECTION_RETRY_TICKS: usize = 8;
 /// When this node campaigns, and the current leader.
 pub(super) struct Elections {
     pub timeout: ElectionTimeout,
-    pub succession: Succession,
+    pub early_campaign: EarlyCampaign,
     /// In a new cluster: the remaining ticks in which this node campaigns without waiting for an election timeout.
     pub first_election_ticks: usize,
     /// The last request for a pre-vote that this node refused because it had a leader. The candidate may have detected
     /// the end of that leader's process earlier. Once this node detects the end too, it handles the request again.
-    pub refused: Option<Box<Message>>,
+    pub refused_pre_vote: Option<Box<Message>>,
     /// The term and the leader, as last reported to the application.
     pub leadership: Leadership,
 }
@@ -30,8 +30,14 @@ pub(super) struct Elections {
 impl Elections {
     pub fn new(settings: &EngineSettings, first_election_ticks: usize) -> Self {
         let timeout = ElectionTimeout::new(settings.seed, settings.election_ticks);
-        let succession = Succession::new(settings.seed, settings.election_timeout_ns);
-        Self { timeout, succession, first_election_ticks, refused: None, leadership: Leadership::default() }
+        let succession = EarlyCampaign::new(settings.seed, settings.election_timeout_ns);
+        Self {
+            timeout,
+            early_campaign: succession,
+            first_election_ticks,
+            refused_pre_vote: None,
+            leadership: Leadership::default(),
+        }
     }
 }
 
@@ -44,16 +50,16 @@ impl Engine {
         self.calls.proposals.tick();
         self.calls.reads.tick();
         self.snapshots.tick();
-        self.raw.mut_store().begins_with_snapshot = !self.snapshots.is_overdue(self.settings.election_ticks);
+        self.raw.mut_store().new_members_get_snapshot = !self.snapshots.is_overdue(self.settings.election_ticks);
         self.snapshots.catch_up.tick(self.raw.raft.prs(), self.settings.election_ticks as u64);
-        self.compact_what_was_kept();
+        self.resume_compaction();
         self.transfers.tick(self.raw.raft.raft_log.committed);
         self.tick_leader();
         self.tick_rest();
-        if self.writes.is_commit_behind {
-            self.writes.is_commit_behind = false;
+        if self.writes.is_commit_unsaved {
+            self.writes.is_commit_unsaved = false;
             let hard_state = Some(self.raw.store().hard_state.clone());
-            self.effects.push(Effect::Persist(Persist { hard_state, ..Default::default() }));
+            self.effects.push(Effect::Persist(PersistRequest { hard_state, ..Default::default() }));
         }
         let raft = &self.raw.raft;
         if self.cannot_campaign() {
@@ -64,17 +70,17 @@ impl Engine {
             self.elections.first_election_ticks -= 1;
             // Peers that had not formed the cluster yet ignored the last request. A candidate that has won the pre-vote
             // continues.
-            let again = raft.state == StateRole::PreCandidate
+            let is_retry_due = raft.state == StateRole::PreCandidate
                 && self.elections.first_election_ticks % FIRST_ELECTION_RETRY_TICKS == 0;
-            if raft.state == StateRole::Follower || again {
+            if raft.state == StateRole::Follower || is_retry_due {
                 // If a membership change may be unapplied, this does nothing, and the election timeout decides.
                 self.campaign();
             }
         }
-        self.elections.timeout.renew(&mut self.raw.raft);
+        self.elections.timeout.redraw_if_reset(&mut self.raw.raft);
         let raft = &self.raw.raft;
-        let is_early = raft.election_elapsed + 1 < raft.randomized_election_timeout();
-        if raft.state == StateRole::Leader || is_early || !raft.promotable() {
+        let is_before_timeout = raft.election_elapsed + 1 < raft.randomized_election_timeout();
+        if raft.state == StateRole::Leader || is_before_timeout || !raft.promotable() {
             self.raw.tick();
         } else {
             // `election_elapsed` is reset only if the campaign starts. While it is below the election timeout, raft-rs
@@ -97,26 +103,26 @@ impl Engine {
         }
         let raft = &mut self.raw.raft;
         let log = &raft.raft_log;
-        let has_all = log.applied >= log.committed;
+        let has_applied_all = log.applied >= log.committed;
         // Entries that are in no Ready yet are not in `store`.
-        let is_known = log.unstable.entries.is_empty() && log.store.last_change() <= log.applied;
-        if has_all || is_known {
+        let are_voters_current = log.unstable.entries.is_empty() && log.store.last_change() <= log.applied;
+        if has_applied_all || are_voters_current {
             raft.campaign(raft::CAMPAIGN_PRE_ELECTION);
         }
-        has_all || is_known
+        has_applied_all || are_voters_current
     }
 
     /// Whether raft-rs would panic if it campaigned now.
     ///
     /// Until an installed snapshot is durable, raft-rs would look in the log for entries that are only in the snapshot.
-    /// And a sole voter wins in the same step, in which its whole log must be durable.
+    /// And a sole voter becomes the leader as soon as it campaigns, which requires its whole log to be durable.
     pub(super) fn cannot_campaign(&self) -> bool {
         let (raft, log) = (&self.raw.raft, &self.raw.raft.raft_log);
         let has_unsynced_writes = !self.writes.queue.is_empty() || log.persisted != log.last_index();
         // A joint configuration can have a sole voter too: if two learners are added at once, for example.
-        let is_sole = raft.promotable() && raft.prs().conf().voters().ids().iter().all(|voter| voter == self.id);
-        (is_sole && has_unsynced_writes && raft.state != StateRole::Leader)
-            || (self.writes.snapshot.is_some() && !mutants::on(Mutant::CampaignDuringInstall))
+        let is_sole_voter = raft.promotable() && raft.prs().conf().voters().ids().iter().all(|voter| voter == self.id);
+        (is_sole_voter && has_unsynced_writes && raft.state != StateRole::Leader)
+            || (self.writes.snapshot_ready.is_some() && !mutants::on(Mutant::CampaignDuringInstall))
     }
 
     /// The process of this peer has ended (`transport::peer::ended`). If the peer led, this node forgets its leader and
@@ -124,64 +130,65 @@ impl Engine {
     ///
     /// Term and vote stay, so safety does not depend on whether the process has really ended. Nodes that still receive
     /// heartbeats refuse the pre-vote, so a mistaken node deposes no leader.
-    pub fn handle_ended(&mut self, peer: NodeId) -> bool {
+    pub fn handle_peer_process_ended(&mut self, peer: NodeId) -> bool {
         let raft = &mut self.raw.raft;
-        let has_led = raft.state == StateRole::Follower && raft.leader_id == peer;
-        if has_led {
+        let was_leader = raft.state == StateRole::Follower && raft.leader_id == peer;
+        if was_leader {
             let term = raft.term;
             raft.become_follower(term, raft::INVALID_ID);
             // The voters take turns in the order of their ids, beginning after the leader's.
-            let place = |id: NodeId| id.wrapping_sub(peer);
-            let is_earlier = |id: &NodeId| *id != peer && place(*id) < place(self.id);
+            let turn = |id: NodeId| id.wrapping_sub(peer);
+            let is_earlier = |id: &NodeId| *id != peer && turn(*id) < turn(self.id);
             let voters = raft.prs().conf().voters().ids();
-            let earlier = voters.iter().filter(|id| self.peers.routes.contains(id) && is_earlier(id)).count();
-            self.elections.succession.begin(earlier as u64);
-            if let Some(request) = self.elections.refused.take() {
+            let earlier = voters.iter().filter(|id| self.peers.connected.contains(id) && is_earlier(id)).count();
+            self.elections.early_campaign.begin(earlier as u64);
+            if let Some(request) = self.elections.refused_pre_vote.take() {
                 // An error only means that the request is refused again.
                 let _ = self.handle_message(request.from, *request);
             }
         }
-        has_led
+        was_leader
     }
 
-    /// Takes note of a message that may decide who campaigns next.
-    pub(super) fn notice_candidate(&mut self, message: &Message) {
+    /// Adjusts this node's turn to campaign if `message` requests a vote or a pre-vote. Also remembers a pre-vote
+    /// request that comes while this node has a leader, until that leader's next message.
+    pub(super) fn observe_vote_request(&mut self, message: &Message) {
         let raft = &self.raw.raft;
         let is_pre_vote = message.msg_type == MessageType::MsgRequestPreVote as i32;
         if !is_pre_vote && message.msg_type != MessageType::MsgRequestVote as i32 {
             if message.from == raft.leader_id {
-                self.elections.refused = None;
+                self.elections.refused_pre_vote = None;
             }
             return;
         }
         if raft.raft_log.is_up_to_date(message.index, message.log_term) {
-            self.elections.succession.give_way();
+            self.elections.early_campaign.yield_to_candidate();
         } else {
-            self.elections.succession.move_up();
+            self.elections.early_campaign.advance_turn();
         }
         if is_pre_vote && raft.leader_id != raft::INVALID_ID {
-            self.elections.refused = Some(Box::new(message.clone()));
+            self.elections.refused_pre_vote = Some(Box::new(message.clone()));
         }
     }
 
-    /// Campaigns if the leader's process has ended and the pause of [`Succession`] is over.
-    pub(super) fn succeed_ended_leader(&mut self, now: Now) {
+    /// Campaigns if the leader's process has ended and the pause of [`EarlyCampaign`] is over.
+    pub(super) fn campaign_early_if_due(&mut self, now: Now) {
         let raft = &self.raw.raft;
         if raft.leader_id != raft::INVALID_ID {
-            return self.elections.succession.end();
+            return self.elections.early_campaign.end();
         }
-        if !self.elections.succession.is_due(now.boottime_ns) {
+        if !self.elections.early_campaign.is_due(now.boottime_ns) {
             return;
         }
         if self.cannot_campaign() {
-            return self.elections.succession.look_again(now.boottime_ns);
+            return self.elections.early_campaign.recheck_later(now.boottime_ns);
         }
         // A candidate that no voter has refused may still win.
         let may_still_win = raft.state == StateRole::Candidate && raft.prs().tally_votes().1 == 0;
         if raft.promotable() && !may_still_win && !self.campaign() {
-            return self.elections.succession.look_again(now.boottime_ns);
+            return self.elections.early_campaign.recheck_later(now.boottime_ns);
         }
-        self.elections.succession.attempted();
+        self.elections.early_campaign.record_attempt();
     }
 
     pub(super) fn publish_leadership(&mut self) {
@@ -193,8 +200,8 @@ impl Engine {
         self.elections.leadership = Leadership { term: raft.term, leader, leading_from: None };
         self.effects.push(Effect::Leadership(self.elections.leadership));
         self.calls.reads.restart_rounds();
-        self.calls.obstacles.refusal = None;
-        self.calls.proposals.leader_changed();
+        self.calls.wait_reasons.refusal = None;
+        self.calls.proposals.handle_leader_change();
         if leader.is_some() {
             self.elections.first_election_ticks = 0;
         }
@@ -207,9 +214,9 @@ impl Engine {
         let term = raft.term;
         let voters = raft.prs().conf().voters().ids();
         let matched = |voter| raft.prs().get(voter).map(|progress| (progress.matched, voter));
-        let furthest = voters.iter().filter(|voter| *voter != self.id).filter_map(matched).max();
+        let most_up_to_date = voters.iter().filter(|voter| *voter != self.id).filter_map(matched).max();
         raft.become_follower(term, raft::INVALID_ID);
-        if let Some((_, to)) = furthest {
+        if let Some((_, to)) = most_up_to_date {
             let mut message = Message { from: self.id, to, term, ..Default::default() };
             message.set_msg_type(MessageType::MsgTimeoutNow);
             self.effects.push(Effect::Send(Box::new(message)));

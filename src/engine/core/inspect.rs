@@ -7,17 +7,17 @@ use crate::engine::NodeId;
 
 /// Sizes of what an engine holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sizes {
+pub struct EngineSizes {
     /// Words of the bitmap of this node's own session.
     pub session_words: usize,
     /// Length of the range of numbers that this node's pending commands span.
     pub span: usize,
     /// Proposals that are not applied yet.
     pub proposals: usize,
-    /// Bytes of the commands in memory that the application has yet to be handed.
-    pub fresh_bytes: usize,
-    /// The largest command among them.
-    pub largest_fresh: usize,
+    /// Bytes of the commands in memory that have yet to be delivered to the application.
+    pub buffered_bytes: usize,
+    /// Bytes of the largest of these commands.
+    pub largest_buffered_bytes: usize,
     /// Bytes of durable entries in the cache.
     pub cached_bytes: usize,
     /// Entries in the log that the application has applied.
@@ -30,7 +30,7 @@ pub struct Sizes {
 
 /// An engine's indexes, term and role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cursors {
+pub struct EngineProgress {
     /// Its applied index.
     pub applied: u64,
     /// Its commit index.
@@ -38,12 +38,12 @@ pub struct Cursors {
     /// Its term.
     pub term: u64,
     /// Whether it leads.
-    pub leads: bool,
+    pub is_leader: bool,
 }
 
 /// A leader's record of a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Follower {
+pub struct FollowerIndexes {
     /// The follower.
     pub id: NodeId,
     /// Highest index that it has acknowledged.
@@ -53,7 +53,7 @@ pub struct Follower {
 }
 
 /// Adds a word to a digest, which is the same in every run.
-pub(in crate::engine) fn fold(digest: u64, word: u64) -> u64 {
+pub(in crate::engine) fn mix_digest(digest: u64, word: u64) -> u64 {
     let mixed = (digest.rotate_left(23) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed ^ mixed >> 32
 }
@@ -65,45 +65,48 @@ impl Engine {
         let conf = self.sorted_conf_state();
         let parts = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
         let digest = parts.into_iter().fold(state.digest(), |digest, ids| {
-            ids.iter().fold(fold(digest, ids.len() as u64), |digest, id| fold(digest, *id))
+            ids.iter().fold(mix_digest(digest, ids.len() as u64), |digest, id| mix_digest(digest, *id))
         });
         (state.index, digest)
     }
 
     /// If this node leads: the term, the last index of its log, and its followers.
-    pub fn followers(&self) -> Option<(u64, u64, Vec<Follower>)> {
+    pub fn followers(&self) -> Option<(u64, u64, Vec<FollowerIndexes>)> {
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader {
             return None;
         }
         let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
-        let followers =
-            others.map(|(id, progress)| Follower { id: *id, matched: progress.matched, next: progress.next_idx });
+        let followers = others.map(|(id, progress)| FollowerIndexes {
+            id: *id,
+            matched: progress.matched,
+            next: progress.next_idx,
+        });
         Some((raft.term, raft.raft_log.last_index(), followers.collect()))
     }
 
     /// The engine's indexes, term and role.
-    pub fn cursors(&self) -> Cursors {
+    pub fn progress(&self) -> EngineProgress {
         let raft = &self.raw.raft;
-        let (applied, leads) = (self.applier.state.index, raft.state == StateRole::Leader);
-        Cursors { applied, commit: raft.raft_log.committed, term: raft.term, leads }
+        let (applied, is_leader) = (self.applier.state.index, raft.state == StateRole::Leader);
+        EngineProgress { applied, commit: raft.raft_log.committed, term: raft.term, is_leader }
     }
 
     /// The leader that raft-rs knows; 0 for none.
-    pub fn followed(&self) -> NodeId {
+    pub fn raft_leader_id(&self) -> NodeId {
         self.raw.raft.leader_id
     }
 
     /// Sizes of what the engine holds.
-    pub fn sizes(&self) -> Sizes {
+    pub fn sizes(&self) -> EngineSizes {
         let proposals = &self.calls.proposals;
-        let (fresh_bytes, largest_fresh) = self.applier.queue.sizes();
-        Sizes {
+        let (buffered_bytes, largest_buffered_bytes) = self.applier.queue.sizes();
+        EngineSizes {
             session_words: self.applier.state.sessions.words(self.id),
             span: proposals.span(),
-            fresh_bytes,
-            largest_fresh,
-            proposals: proposals.len_of_application(),
+            buffered_bytes,
+            largest_buffered_bytes,
+            proposals: proposals.application_count(),
             cached_bytes: self.raw.store().cache.durable_bytes(),
             kept_entries: self.applier.queue.applied.saturating_sub(self.raw.store().truncated_index()),
             snapshot_bytes: self.snapshots.bytes(),

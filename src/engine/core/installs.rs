@@ -4,12 +4,12 @@ use raft::eraftpb::Message;
 use raft::{SnapshotStatus, StateRole, Storage};
 
 use super::Engine;
-use crate::engine::admission::{self, Refused};
+use crate::engine::admission::{self, DropReason};
 use crate::engine::calls::Waiter;
 use crate::engine::command::Command;
-use crate::engine::persist::Persist;
-use crate::engine::replicated::Replicated;
-use crate::engine::snapshots::Asked;
+use crate::engine::persist::PersistRequest;
+use crate::engine::replicated::ReplicatedState;
+use crate::engine::snapshots::SnapshotCallAnswer;
 use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, NodeId, Token};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
@@ -21,20 +21,21 @@ impl Engine {
         from: NodeId,
         message: Message,
         name: SnapshotName,
-        state: Replicated,
-    ) -> Result<(), Refused> {
+        state: ReplicatedState,
+    ) -> Result<(), DropReason> {
         if self.applier.state.membership.retired.contains(from) {
-            return Err(Refused::NotAMember);
+            return Err(DropReason::NotAMember);
         }
         admission::admit_snapshot(&self.raw, from, &message, &name, &state)?;
-        let before = self.snapshots.arrived.replace((name, Box::new(state)));
+        let before = self.snapshots.received.replace((name, Box::new(state)));
         // For a snapshot that came too late, this does nothing.
         let _ = self.raw.step(message);
-        // raft-rs ignores a snapshot that is late or not needed. It may still have to install the previous one.
+        // raft-rs ignores a snapshot that is late or not needed, and may still have to install the previous one. Keep
+        // the one that raft-rs will install.
         let unstable = self.raw.raft.raft_log.unstable_snapshot().as_ref().map(raft::eraftpb::Snapshot::get_metadata);
         let log_id = unstable.map(|metadata| (metadata.index, metadata.term));
-        let arrived = [self.snapshots.arrived.take(), before].into_iter().flatten();
-        self.snapshots.arrived = arrived.into_iter().find(|(name, _)| Some((name.index, name.term)) == log_id);
+        let arrived = [self.snapshots.received.take(), before].into_iter().flatten();
+        self.snapshots.received = arrived.into_iter().find(|(name, _)| Some((name.index, name.term)) == log_id);
         Ok(())
     }
 
@@ -47,7 +48,7 @@ impl Engine {
 
     /// Sets whether the application supports snapshots.
     pub fn set_snapshots_possible(&mut self, is_possible: bool) {
-        self.snapshots.policy.possible = is_possible;
+        self.snapshots.policy.is_supported = is_possible;
     }
 
     /// The application requests a snapshot of its current state or a later one.
@@ -57,23 +58,26 @@ impl Engine {
 
     /// Requests a snapshot at entry `index` or a later one.
     pub fn handle_snapshot_call_from(&mut self, token: Token, index: u64, deadline_ns: u64) {
-        match self.snapshots.ask(index) {
-            Asked::Wait => self.calls.snapshots.push(Waiter { token, deadline_ns }, index),
-            Asked::Recorded(index) => self.effects.push(Effect::Ended(token, CallEnd::Snapshot(index))),
-            Asked::Impossible(failure) => self.effects.push(Effect::Ended(token, CallEnd::Failed(failure))),
+        match self.snapshots.answer_call(index) {
+            SnapshotCallAnswer::Wait => self.calls.snapshots.push(Waiter { token, deadline_ns }, index),
+            SnapshotCallAnswer::Recorded(index) => self.effects.push(Effect::Ended(token, CallEnd::Snapshot(index))),
+            SnapshotCallAnswer::Impossible(failure) => {
+                self.effects.push(Effect::Ended(token, CallEnd::Failed(failure)))
+            }
         }
     }
 
-    /// The snapshot at the marker of `index` ([`crate::engine::HandOut::Capture`]) is durable, or could not be taken.
+    /// The snapshot at the marker of `index` ([`crate::engine::ApplicationStep::Capture`]) is durable, or could not be
+    /// taken.
     pub fn handle_captured(&mut self, index: u64, outcome: Result<SnapshotName, String>) {
         match outcome {
             Ok(name) => {
-                if self.snapshots.taken(name) {
-                    self.compact_behind(name);
+                if self.snapshots.handle_taken(name) {
+                    self.compact_up_to(name);
                 }
             }
             Err(reason) => {
-                if !self.snapshots.failed(index) {
+                if !self.snapshots.handle_failed(index) {
                     return;
                 }
                 for Waiter { token, .. } in self.calls.snapshots.take_where(|at| *at <= index) {
@@ -84,9 +88,9 @@ impl Engine {
         }
     }
 
-    /// A restart now begins with this snapshot: the log durably names it. Files that are not in
+    /// Records that the log durably refers to this snapshot, so that a restart begins with it. Files that are not in
     /// [`Self::snapshots_in_use`] can be removed.
-    pub fn handle_recorded(&mut self, name: SnapshotName) {
+    pub fn handle_snapshot_recorded(&mut self, name: SnapshotName) {
         let index = name.index;
         self.snapshots.record(name);
         let answered = self.calls.snapshots.take_where(|at| *at <= index).into_iter();
@@ -103,12 +107,12 @@ impl Engine {
         if self.applier.queue.marker.is_none() {
             // The last application may still be writing a snapshot. The log must not be compacted up to it, because the
             // new application begins earlier.
-            self.snapshots.void();
+            self.snapshots.discard_current();
         }
         // The log may already begin after the recorded snapshot. So the newest snapshot is used, unless it is from
         // another node and not durable yet.
         let newest = self.snapshots.newest.as_ref().map(|(name, _)| *name);
-        let snapshot = if self.writes.snapshot.is_some() { self.snapshots.recorded } else { newest };
+        let snapshot = if self.writes.snapshot_ready.is_some() { self.snapshots.recorded } else { newest };
         let begin = snapshot.map_or(crate::engine::BOOTSTRAP.0, |name| name.index);
         self.applier.queue.restart(begin, snapshot);
     }
@@ -116,114 +120,116 @@ impl Engine {
     /// Replaces log and replicated state by a snapshot of another node (rules D1, S5). Also returns the groups that
     /// this changes.
     pub(super) fn install(&mut self, number: u64, log_id: (u64, u64)) -> Result<(SnapshotName, Vec<GroupId>), Fault> {
-        let arrived = self.snapshots.arrived.take_if(|(name, _)| (name.index, name.term) == log_id);
+        let arrived = self.snapshots.received.take_if(|(name, _)| (name.index, name.term) == log_id);
         let (name, state) = arrived.ok_or(Fault::StraySnapshot { index: log_id.0 })?;
         let conf_state = state.conf_state.clone();
         let changed = self.applier.state.groups.difference(&state.groups);
-        let lost = self.applier.install(name, *state)?;
-        self.snapshots.installed(name, conf_state.clone(), self.applier.applied_bytes);
+        let undelivered = self.applier.install(name, *state)?;
+        self.snapshots.handle_installed(name, conf_state.clone(), self.applier.applied_bytes);
         let log = self.raw.mut_store();
         log.install(name.index, name.term);
         log.snapshot = Some((name, conf_state));
-        self.writes.snapshot = Some(number);
-        self.members_installed();
-        self.claims_installed();
+        self.writes.snapshot_ready = Some(number);
+        self.end_changes_after_install();
+        self.answer_watches_after_install();
         let (effects, index) = (&mut self.effects, name.index);
-        for token in lost {
+        for token in undelivered {
             let deadline_ns = self.calls.application.take(token).map_or(u64::MAX, |waiter| waiter.deadline_ns);
-            effects.push(Effect::Overtaken { token, index, deadline_ns });
+            effects.push(Effect::AppliedWithoutResult { token, index, deadline_ns });
         }
         let (clients, keys, now_ns) =
             (&self.applier.state.clients, &self.applier.state.keys, self.applier.state.timestamp_ns);
         let mut answered = Vec::new();
-        let unknown = |token, reason: &str| {
+        let unknown_outcome = |token, reason: &str| {
             let failure = Failure::Unknown { reason: reason.into() };
             Effect::Ended(token, CallEnd::Failed(failure))
         };
         let ended = |token, deadline_ns, command: &Command| match (command.client_header(), command.key()) {
             // Replicas skipped the command if the client's session had ended before.
-            (Some(of), _) if clients.floor(of.client).is_none() => {
-                effects.push(unknown(token, "the client's session has ended"));
+            (Some(header), _) if clients.floor(header.client).is_none() => {
+                effects.push(unknown_outcome(token, "the client's session has ended"));
             }
             // Replicas skipped the command if there was no room for its key.
-            (_, Some(key)) if !keys.knows(&key, now_ns) => {
-                effects.push(unknown(token, "its key is not remembered any more"));
+            (_, Some(key)) if !keys.contains(&key, now_ns) => {
+                effects.push(unknown_outcome(token, "its key is not remembered any more"));
             }
             // The answer to a command about locks is in the snapshot.
-            _ => match self.applier.answer_again(command).filter(|_| !mutants::on(Mutant::LoseClaimAnswers)) {
+            _ => match self.applier.answer_for_duplicate(command).filter(|_| !mutants::on(Mutant::LoseClaimAnswers)) {
                 Some(answer) => answered.push((token, answer)),
-                None => effects.push(Effect::Overtaken { token, index, deadline_ns }),
+                None => effects.push(Effect::AppliedWithoutResult { token, index, deadline_ns }),
             },
         };
-        self.calls.proposals.installed(&self.applier.state.sessions, ended);
-        self.answer(answered);
+        self.calls.proposals.handle_snapshot_installed(&self.applier.state.sessions, ended);
+        self.answer_calls(answered);
         // The snapshot contains the first entry of its term, so this node never applies that entry.
         if !mutants::on(Mutant::InstallBeginsNoTerm) {
-            self.calls.proposals.term_began(name.term);
+            self.calls.proposals.handle_new_term(name.term);
         }
         Ok((name, changed))
     }
 
     /// The disk is almost full, or the log is much too long. When all committed entries are applied, the engine takes a
     /// snapshot and removes the log before it.
-    pub fn handle_shortage(&mut self) {
-        self.snapshots.has_shortage = true;
+    pub fn handle_low_disk_space(&mut self) {
+        self.snapshots.is_low_space_reported = true;
     }
 
     pub(super) fn finish_install(&mut self, number: u64) {
-        if self.writes.snapshot.take_if(|ready| *ready <= number).is_some() {
-            self.applier.queue.installed();
+        if self.writes.snapshot_ready.take_if(|ready| *ready <= number).is_some() {
+            self.applier.queue.mark_snapshot_durable();
             self.advance_applied();
         }
     }
 
     /// Puts a marker into the application's queue if a snapshot is due.
-    pub(super) fn mark_snapshot(&mut self) {
-        self.snapshots.is_wanted |= self.raw.store().snapshot_wanted.take();
+    pub(super) fn request_snapshot_if_due(&mut self) {
+        self.snapshots.is_wanted |= self.raw.store().needs_newer_snapshot.take();
         let (applied, bytes) = (self.applier.state.index, self.applier.applied_bytes);
         let log = &self.raw.raft.raft_log;
         // raft-rs hands out committed entries only once they are durable here.
         if applied >= log.committed.min(log.persisted) {
-            self.snapshots.is_short |= std::mem::take(&mut self.snapshots.has_shortage);
+            self.snapshots.must_free_space |= std::mem::take(&mut self.snapshots.is_low_space_reported);
         }
-        let is_possible = self.writes.snapshot.is_none() && !self.applier.queue.is_ahead_of(applied);
-        let is_here = |name: &SnapshotName| name.index == applied && self.applier.queue.applied >= applied;
-        if let Some(name) = self.snapshots.recorded.filter(is_here).filter(|_| is_possible && self.snapshots.is_short) {
-            return self.compact_behind(name); // the snapshot exists; only the log before it must go
+        let is_possible = self.writes.snapshot_ready.is_none() && !self.applier.queue.is_ahead_of(applied);
+        let is_at_applied = |name: &SnapshotName| name.index == applied && self.applier.queue.applied >= applied;
+        if let Some(name) =
+            self.snapshots.recorded.filter(is_at_applied).filter(|_| is_possible && self.snapshots.must_free_space)
+        {
+            return self.compact_up_to(name); // the snapshot exists; only the log before it must go
         }
-        let is_asked_for =
+        let is_requested =
             self.calls.snapshots.iter().any(|index| *index <= applied) && self.snapshots.is_possible(applied);
-        if !is_possible || !(is_asked_for || self.snapshots.is_due(applied, bytes)) {
+        if !is_possible || !(is_requested || self.snapshots.is_due(applied, bytes)) {
             return;
         }
         // The log still has the entry: it is compacted only up to the last snapshot.
         let Ok(term) = self.raw.store().term(applied) else { return };
-        let state = Replicated { conf_state: self.conf_state(), ..self.applier.state.clone() };
+        let state = ReplicatedState { conf_state: self.conf_state(), ..self.applier.state.clone() };
         self.snapshots.begin(applied, bytes, state.conf_state.clone());
-        self.applier.mark(term, state);
+        self.applier.request_snapshot(term, state);
     }
 
     /// Removes the entries that the last compaction has left for a follower, once the follower has them. Otherwise they
     /// would stay until the next snapshot, which a group without proposals never takes.
-    pub(super) fn compact_what_was_kept(&mut self) {
-        if !self.snapshots.catch_up.takes_release() || self.writes.snapshot.is_some() {
+    pub(super) fn resume_compaction(&mut self) {
+        if !self.snapshots.catch_up.take_resume_compaction() || self.writes.snapshot_ready.is_some() {
             return;
         }
         if let Some((name, _)) = self.snapshots.newest {
-            self.compact_behind(name);
+            self.compact_up_to(name);
         }
     }
 
     /// Compacts the log up to this snapshot, except for the last entries, the trail. The application has applied the
     /// snapshot's index already (rule C1).
-    pub(super) fn compact_behind(&mut self, name: SnapshotName) {
+    pub(super) fn compact_up_to(&mut self, name: SnapshotName) {
         let begin = self.raw.store().truncated_index();
         // Without room on the disk, a follower gets another snapshot instead of the log.
-        if self.raw.raft.state != StateRole::Leader || self.snapshots.is_short {
+        if self.raw.raft.state != StateRole::Leader || self.snapshots.must_free_space {
             self.snapshots.catch_up.clear();
         }
-        let index = self.snapshots.begin_of_trail(name.index);
-        let index = self.snapshots.catch_up.allow(index).max(begin);
+        let index = self.snapshots.trail_start(name.index);
+        let index = self.snapshots.catch_up.limit_compaction(index).max(begin);
         let conf_state = self.snapshots.newest.as_ref().map(|(_, conf_state)| conf_state.clone()).unwrap_or_default();
         let log = self.raw.mut_store();
         log.snapshot = Some((name, conf_state));
@@ -231,10 +237,10 @@ impl Engine {
         let truncated = truncated.filter(|_| index > begin && !mutants::on(Mutant::NeverCompact));
         if let Some((index, term)) = truncated {
             log.compact(index, term);
-            self.applier.compacted(index);
+            self.applier.handle_compacted(index);
         }
         let snapshot = Some(name).filter(|_| !mutants::on(Mutant::NamelessSnapshot));
-        let persist = Persist { truncated, snapshot, sync: true, ..Default::default() };
+        let persist = PersistRequest { truncated, snapshot, sync: true, ..Default::default() };
         self.effects.push(Effect::Persist(persist));
     }
 }

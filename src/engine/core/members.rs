@@ -10,26 +10,26 @@ use raft::StateRole;
 
 use super::Engine;
 use crate::engine::calls::{JointChange, Waiter};
-use crate::engine::changes::{Changes, MajorityOutOfReach};
+use crate::engine::changes::{HeldChanges, UnreachableMajority};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::formation::Identities;
 use crate::engine::leader_state::LeaderState;
 use crate::engine::membership::{
-    check_changes, decode_changes, encode_changes, is_guarded, Change, InvalidChange, Membership, Plan,
+    check_changes, decode_changes, encode_changes, is_guarded, Change, ChangePlan, InvalidChange, Membership,
 };
-use crate::engine::quorum::Quorum;
-use crate::engine::replicated::Replicated;
+use crate::engine::quorum::VoterReachability;
+use crate::engine::replicated::ReplicatedState;
 use crate::engine::session::Verdict;
 use crate::engine::time::Now;
 use crate::engine::{CallEnd, Effect, Failure, Fault, NodeId, RetryAdvice, Token};
 use crate::mutants::{self, Mutant};
 
-pub(super) fn is_change(entry: &Entry) -> bool {
-    entry.entry_type != EntryType::EntryNormal as i32 || CommandKind::Membership.is_of(&entry.data)
+pub(super) fn is_membership_entry(entry: &Entry) -> bool {
+    entry.entry_type != EntryType::EntryNormal as i32 || CommandKind::Membership.is_kind_of(&entry.data)
 }
 
 /// The command inside an entry that changes voters or learners.
-pub(super) fn context(entry: &Entry) -> Option<Vec<u8>> {
+pub(super) fn conf_change_context(entry: &Entry) -> Option<Vec<u8>> {
     let is_change = entry.entry_type == EntryType::EntryConfChangeV2 as i32;
     is_change.then(|| ConfChangeV2::decode(entry.data.as_slice()).unwrap_or_default().context)
 }
@@ -38,7 +38,7 @@ impl Engine {
     /// The application requests these changes of the members, in one step. If `is_guarded`, the leader refuses them
     /// unless it reaches a majority of the new voters.
     pub fn handle_change(&mut self, token: Token, changes: &[Change], is_guarded: bool, deadline_ns: u64) {
-        let changes = &changes.iter().map(|change| self.keeping_metadata(change)).collect::<Vec<_>>();
+        let changes = &changes.iter().map(|change| self.with_current_metadata(change)).collect::<Vec<_>>();
         let command = Command::of(CommandKind::Membership, &encode_changes(changes, is_guarded));
         match check_changes(changes) {
             Ok(()) => self.calls.proposals.add(token, command, deadline_ns),
@@ -48,7 +48,7 @@ impl Engine {
 
     /// Adding a member again replaces its metadata. So if `change` adds a known member and has no metadata, returns it
     /// with the member's current metadata.
-    fn keeping_metadata(&self, change: &Change) -> Change {
+    fn with_current_metadata(&self, change: &Change) -> Change {
         let mut change = change.clone();
         if let Change::AddLearner { id, member } = &mut change {
             if let Some(known) = self.membership().members.get(id).filter(|_| member.metadata.is_empty()) {
@@ -62,14 +62,15 @@ impl Engine {
     /// been started with other voters: one that joins is not a founder.
     pub fn handle_formed(&mut self, founders: &Identities) {
         let voters = self.conf_state().voters;
-        let kind = |id, kind| {
+        let single_change = |id, kind| {
             let mut single = ConfChangeSingle { node_id: id, ..Default::default() };
             single.set_change_type(kind);
             single
         };
-        let added = founders.keys().filter(|id| !voters.contains(id)).map(|id| kind(*id, ConfChangeType::AddNode));
+        let added =
+            founders.keys().filter(|id| !voters.contains(id)).map(|id| single_change(*id, ConfChangeType::AddNode));
         let removed = voters.iter().filter(|id| !founders.contains_key(id));
-        let changes = added.chain(removed.map(|id| kind(*id, ConfChangeType::RemoveNode))).collect::<Vec<_>>();
+        let changes = added.chain(removed.map(|id| single_change(*id, ConfChangeType::RemoveNode))).collect::<Vec<_>>();
         if !changes.is_empty() {
             let mut change = ConfChangeV2 { changes, ..Default::default() };
             change.set_transition(ConfChangeTransition::Explicit);
@@ -78,7 +79,8 @@ impl Engine {
             let left = entered.and_then(|_| self.raw.apply_conf_change(&ConfChangeV2::default()));
             debug_assert!(left.is_ok(), "{left:?}");
         }
-        self.applier.state.membership = Membership::founded(&founders.keys().copied().collect::<Vec<_>>(), founders);
+        self.applier.state.membership =
+            Membership::from_founders(&founders.keys().copied().collect::<Vec<_>>(), founders);
         self.effects.push(Effect::Membership);
     }
 
@@ -89,19 +91,19 @@ impl Engine {
 
     /// Whether this node would still know these members after a power loss.
     pub fn has_durable_members(&self) -> bool {
-        self.writes.members.is_none()
+        self.writes.members_ready.is_none()
     }
 
     /// Whether this node is a voter at the engine's applied index.
-    pub fn votes(&self) -> bool {
+    pub fn is_voter(&self) -> bool {
         self.raw.raft.prs().conf().voters().contains(self.id)
     }
 
-    /// Whether the voters that are not `gone` are a quorum.
-    pub fn has_quorum_without(&self, gone: &BTreeSet<NodeId>) -> bool {
+    /// Whether the voters that are not in `excluded` are a quorum.
+    pub fn has_quorum_without(&self, excluded: &BTreeSet<NodeId>) -> bool {
         let progress = self.raw.raft.prs();
         let voters = progress.conf().voters().ids();
-        progress.has_quorum(&voters.iter().filter(|voter| !gone.contains(voter)).collect())
+        progress.has_quorum(&voters.iter().filter(|voter| !excluded.contains(voter)).collect())
     }
 
     /// Voters and learners at the engine's applied index.
@@ -119,13 +121,13 @@ impl Engine {
 
     /// Changes how many bytes of entries are kept in memory for peers and readers, and for the application.
     pub fn limit_memory(&mut self, entry_cache_bytes: usize, fresh_bytes: usize) {
-        self.raw.mut_store().cache.limit(entry_cache_bytes);
-        self.applier.queue.fresh_bytes_max = fresh_bytes;
+        self.raw.mut_store().cache.set_limit(entry_cache_bytes);
+        self.applier.queue.buffered_bytes_max = fresh_bytes;
     }
 
     /// The replicated state at the engine's applied index.
-    pub fn replicated(&self) -> Replicated {
-        Replicated { conf_state: self.sorted_conf_state(), ..self.applier.state.clone() }
+    pub fn replicated(&self) -> ReplicatedState {
+        ReplicatedState { conf_state: self.sorted_conf_state(), ..self.applier.state.clone() }
     }
 
     /// These members have left all other groups: they may be removed (rule G2).
@@ -133,14 +135,14 @@ impl Engine {
         self.peers.departed = members;
     }
 
-    /// If this leader holds a change that removes members: the change that must come first, and whether it is guarded.
-    /// That first change makes these members leave all other groups (rule G2).
+    /// If this leader holds a change that removes members, returns the change that must precede it, and whether it is
+    /// guarded. The preceding change makes these members leave all other groups (rule G2).
     pub fn change_before_removal(&self) -> Option<(Vec<Change>, bool)> {
-        let (leading, state) = (self.leading.as_ref()?, &self.applier.state);
+        let (leading, state) = (self.leader_state.as_ref()?, &self.applier.state);
         if state.groups.is_empty() {
             return None;
         }
-        let stays = |id: NodeId| state.membership.members.get(&id).is_some_and(|member| member.leaves_since == 0);
+        let stays = |id: NodeId| state.membership.members.get(&id).is_some_and(|member| member.leaving_since == 0);
         let conf = self.conf_state();
         leading.changes.held().iter().find_map(|held| {
             let changes = decode_changes(held.command.payload())?;
@@ -158,17 +160,17 @@ impl Engine {
 
     /// Appends the next change as the leader, once the last one is applied.
     pub(super) fn append_changes(&mut self, leading: &mut LeaderState, now: Now) {
-        let too_long = leading.changes.take_long_held(self.id);
-        if !too_long.is_empty() {
-            let known = self.calls.obstacles.change.clone();
+        let held_too_long = leading.changes.take_long_held(self.id);
+        if !held_too_long.is_empty() {
+            let known = self.calls.wait_reasons.change.clone();
             let reason = known.unwrap_or_else(|| "another change of the members is under way".to_owned());
-            self.reject(too_long, &reason, RetryAdvice::Later);
+            self.reject(held_too_long, &reason, RetryAdvice::Later);
         }
         let raft = &self.raw.raft;
         // The leader waits until it has applied every change in its log. Then a plan that is valid now is also valid at
         // the index where the change is appended.
         let is_settled = !raft.has_pending_conf() && raft.commit_to_current_term();
-        if !is_settled || self.writes.snapshot.is_some() || raft.lead_transferee.is_some() {
+        if !is_settled || self.writes.snapshot_ready.is_some() || raft.lead_transferee.is_some() {
             return;
         }
         let conf = self.conf_state();
@@ -183,43 +185,44 @@ impl Engine {
             let command = leading.changes.held()[at].command.clone();
             let Some(changes) = decode_changes(command.payload()) else {
                 // Appended all the same: every replica refuses it when it is applied.
-                return self.append_change(leading, at, command, &Plan::default(), now);
+                return self.append_change(leading, at, command, &ChangePlan::default(), now);
             };
             let lost_majority = self.lost_majority(&conf, &changes, command.payload());
-            if let Some((reason, is_lasting)) = leading.changes.note_lost_majority(at, lost_majority) {
-                self.calls.obstacles.change = Some(reason.clone());
-                // A running node may seem to be gone for a moment, so only a lasting loss refuses the change.
+            if let Some((reason, is_lasting)) = leading.changes.record_lost_majority(at, lost_majority) {
+                self.calls.wait_reasons.change = Some(reason.clone());
+                // A running node may seem unreachable for a moment, so the leader refuses the change only if the
+                // majority stays unreachable.
                 if is_lasting {
                     return self.refuse_change(&mut leading.changes, at, &reason);
                 }
                 continue;
             }
-            match self.readiness(leading, &conf, &changes) {
+            match self.plan_if_ready(leading, &conf, &changes) {
                 Ok(plan) => return self.append_change(leading, at, command, &plan, now),
-                Err(obstacle) => self.calls.obstacles.change = Some(obstacle),
+                Err(reason) => self.calls.wait_reasons.change = Some(reason),
             }
         }
     }
 
     /// Why guarded `changes` are refused: this leader does not reach a majority of the new voters.
-    fn lost_majority(&self, conf: &ConfState, changes: &[Change], encoded: &[u8]) -> Option<MajorityOutOfReach> {
+    fn lost_majority(&self, conf: &ConfState, changes: &[Change], encoded: &[u8]) -> Option<UnreachableMajority> {
         let plan = self.applier.state.membership.plan(conf, changes).ok().filter(|_| is_guarded(encoded))?;
         let progress = self.raw.raft.prs();
         let is_reached = |id: NodeId| {
-            let answers = progress.get(id).is_some_and(|progress| progress.recent_active);
-            id == self.id || self.peers.routes.contains(&id) && answers
+            let is_active = progress.get(id).is_some_and(|progress| progress.recent_active);
+            id == self.id || self.peers.connected.contains(&id) && is_active
         };
-        let before = Quorum::of(conf.voters.iter().copied(), is_reached);
-        let after = Quorum::of(plan.voters.iter().copied(), is_reached);
-        (before.voters != after.voters && !after.is_majority())
-            .then(|| MajorityOutOfReach::new(before.reached(), before.objection(&after)))
+        let before = VoterReachability::of(conf.voters.iter().copied(), is_reached);
+        let after = VoterReachability::of(plan.voters.iter().copied(), is_reached);
+        (before.voters != after.voters && !after.has_majority())
+            .then(|| UnreachableMajority::new(before.reached_count(), before.refusal_reason(&after)))
     }
 
     /// Refuses a waiting change, and sends the reason to its origin.
-    fn refuse_change(&mut self, changes: &mut Changes, at: usize, reason: &str) {
+    fn refuse_change(&mut self, changes: &mut HeldChanges, at: usize, reason: &str) {
         let header = changes.held()[at].command.header();
-        changes.done(at);
-        self.calls.obstacles.change = None;
+        changes.remove(at);
+        self.calls.wait_reasons.change = None;
         match header.origin == self.id {
             true => self.calls.proposals.refuse_own(header.number, reason),
             false => self.reject([header], reason, RetryAdvice::Never),
@@ -227,17 +230,22 @@ impl Engine {
     }
 
     /// The plan for `changes`, or why they have to wait.
-    fn readiness(&mut self, leading: &mut LeaderState, conf: &ConfState, changes: &[Change]) -> Result<Plan, String> {
+    fn plan_if_ready(
+        &mut self,
+        leading: &mut LeaderState,
+        conf: &ConfState,
+        changes: &[Change],
+    ) -> Result<ChangePlan, String> {
         let plan = match self.applier.state.membership.plan(conf, changes) {
             Ok(plan) => plan,
             // Appended all the same: every replica refuses it when it is applied.
-            Err(InvalidChange::Never(_)) => return Ok(Plan::default()),
+            Err(InvalidChange::Never(_)) => return Ok(ChangePlan::default()),
             Err(InvalidChange::NotYet(reason)) => return Err(reason),
         };
         let state = &self.applier.state;
         let has_groups = !state.groups.is_empty() || leading.last_group_index > state.index;
-        let counted = plan.removed().find(|id| has_groups && !self.peers.departed.contains(id));
-        if let Some(id) = counted {
+        let still_in_groups = plan.removed().find(|id| has_groups && !self.peers.departed.contains(id));
+        if let Some(id) = still_in_groups {
             if !mutants::on(Mutant::RemoveFromClusterFirst) {
                 return Err(format!("node {id} leaves all other groups before it is removed"));
             }
@@ -246,7 +254,7 @@ impl Engine {
         let last_index = raft.raft_log.last_index();
         for learner in &plan.promoted {
             if !mutants::on(Mutant::PromoteStaleLearner) {
-                leading.changes.has_caught_up(raft.prs(), *learner, last_index)?;
+                leading.changes.check_caught_up(raft.prs(), *learner, last_index)?;
             }
         }
         if conf.voters.contains(&self.id) && !plan.voters.contains(&self.id) {
@@ -257,12 +265,19 @@ impl Engine {
         Ok(plan)
     }
 
-    fn append_change(&mut self, leading: &mut LeaderState, at: usize, mut command: Command, plan: &Plan, now: Now) {
+    fn append_change(
+        &mut self,
+        leading: &mut LeaderState,
+        at: usize,
+        mut command: Command,
+        plan: &ChangePlan,
+        now: Now,
+    ) {
         let stamp_ns = leading.stamper.stamp(now);
         command.set_time(stamp_ns, now.wall_ns);
         let bytes = command.into_bytes();
         let mut entry = Entry::default();
-        if plan.singles.is_empty() {
+        if plan.conf_changes.is_empty() {
             entry.data = bytes;
         } else {
             entry.set_entry_type(EntryType::EntryConfChangeV2);
@@ -270,10 +285,10 @@ impl Engine {
         }
         if self.append_entries(leading, vec![entry]) {
             let index = self.raw.raft.raft_log.last_index();
-            leading.broadcast.appended_for_others(index..=index);
+            leading.broadcast.record_forwarded(index..=index);
             plan.promoted.iter().for_each(|learner| leading.changes.forget_round(*learner));
-            leading.changes.done(at);
-            self.calls.obstacles.change = None;
+            leading.changes.remove(at);
+            self.calls.wait_reasons.change = None;
         }
     }
 
@@ -288,7 +303,7 @@ impl Engine {
             self.transfers.transfer_away(conf.voters.iter().copied().collect(), &self.calls.transfers);
             return;
         }
-        if self.has_unaware_voter(conf) && !leading.changes.is_joint_for_long() {
+        if self.has_unaware_voter(conf) && !leading.changes.is_joint_grace_over() {
             return;
         }
         let mut entry = Entry::default();
@@ -303,9 +318,9 @@ impl Engine {
     fn has_unaware_voter(&self, conf: &ConfState) -> bool {
         let stays =
             |id: &NodeId| [&conf.voters, &conf.learners, &conf.learners_next].iter().any(|ids| ids.contains(id));
-        let gone = conf.voters_outgoing.iter().filter(|id| **id != self.id && !stays(id));
+        let removed = conf.voters_outgoing.iter().filter(|id| **id != self.id && !stays(id));
         let entered = self.membership().version;
-        let mut progress = gone.filter_map(|id| self.raw.raft.prs().get(*id));
+        let mut progress = removed.filter_map(|id| self.raw.raft.prs().get(*id));
         progress.any(|progress| progress.recent_active && progress.committed_index < entered)
     }
 
@@ -314,7 +329,7 @@ impl Engine {
             return;
         }
         let conf = self.conf_state();
-        let leading = self.leading.get_or_insert_with(|| Box::new(LeaderState::new(&self.settings)));
+        let leading = self.leader_state.get_or_insert_with(|| Box::new(LeaderState::new(&self.settings)));
         leading.time_entry.take_if(|entry| !entry.is_appended);
         let changes = &mut leading.changes;
         changes.tick(!conf.voters_outgoing.is_empty(), !conf.voters.contains(&self.id));
@@ -327,9 +342,9 @@ impl Engine {
     /// Moves this node's own changes, which it holds as the leader, back to its proposals, where their deadlines are
     /// checked.
     pub(super) fn return_own_changes(&mut self) {
-        let own = self.leading.as_mut().map_or_else(Vec::new, |leading| leading.changes.take_of(self.id));
+        let own = self.leader_state.as_mut().map_or_else(Vec::new, |leading| leading.changes.take_from_origin(self.id));
         let numbers = own.iter().map(|header| header.number).collect::<Vec<_>>();
-        self.calls.proposals.not_appended(&numbers);
+        self.calls.proposals.requeue(&numbers);
     }
 
     /// Applies a membership command. `voters` is the conf change for raft-rs in the same entry, if there is one.
@@ -341,13 +356,13 @@ impl Engine {
     ) -> Result<(), Fault> {
         let command = Command::from_bytes(bytes).map_err(|source| Fault::Entry { index, source })?;
         let verdict = self.applier.admit(index, &command)?;
-        self.applier.pass(index);
+        self.applier.advance_past(index);
         if verdict == Verdict::Skip && !mutants::on(Mutant::RepeatChange) {
             return Ok(());
         }
         let outcome = self.change_members(index, &command, voters);
-        let Some((token, deadline_ns)) = self.calls.proposals.applied(&command.header()) else { return Ok(()) };
-        self.calls.obstacles.change = None;
+        let Some((token, deadline_ns)) = self.calls.proposals.take_applied(&command.header()) else { return Ok(()) };
+        self.calls.wait_reasons.change = None;
         match outcome {
             Err(reason) => self.effects.push(Effect::Ended(token, CallEnd::Failed(Failure::Refused { reason }))),
             Ok(ids) if self.conf_state().voters_outgoing.is_empty() || voters.is_none() => {
@@ -367,23 +382,23 @@ impl Engine {
         let Some(changes) = decode_changes(command.payload()) else {
             return Err("a change of the members that this version of aioraft does not know".into());
         };
-        let plan = self.membership().plan(&self.conf_state(), &changes).map_err(|unfit| unfit.to_string())?;
+        let plan = self.membership().plan(&self.conf_state(), &changes).map_err(|invalid| invalid.to_string())?;
         let ids = plan.ids.clone();
         if plan.is_noop {
             return Ok(ids);
         }
-        if plan.singles != voters.map_or(&[][..], |change| &change.changes) {
+        if plan.conf_changes != voters.map_or(&[][..], |change| &change.changes) {
             return Err("the members have changed meanwhile: try again".into());
         }
         let mut conf = self.conf_state();
-        if !plan.singles.is_empty() {
-            let change = count_learners_votes(plan.conf_change(Vec::new()));
+        if !plan.conf_changes.is_empty() {
+            let change = mutant_count_learner_votes(plan.conf_change(Vec::new()));
             // raft-rs should accept the change: `Membership::plan` has made the same checks.
             conf = self.raw.apply_conf_change(&change).map_err(|error| error.to_string())?;
         }
-        let moved = self.applier.settle_members(Some(plan), &conf, index);
-        self.groups_changed(moved);
-        self.members_changed();
+        let moved = self.applier.apply_membership(Some(plan), &conf, index);
+        self.report_changed_groups(moved);
+        self.step_down_if_removed();
         Ok(ids)
     }
 
@@ -394,12 +409,12 @@ impl Engine {
         if !change.leave_joint() {
             return self.apply_change(index, change.context.clone(), Some(&change));
         }
-        self.applier.pass(index);
+        self.applier.advance_past(index);
         // This fails if the configuration is no longer joint, because an earlier leader has appended the same entry.
         if let Ok(conf) = self.raw.apply_conf_change(&ConfChangeV2::default()) {
-            let moved = self.applier.settle_members(None, &conf, index);
-            self.groups_changed(moved);
-            self.members_changed();
+            let moved = self.applier.apply_membership(None, &conf, index);
+            self.report_changed_groups(moved);
+            self.step_down_if_removed();
             let answered = self.finish_joint();
             self.effects.extend(answered);
         }
@@ -407,14 +422,14 @@ impl Engine {
     }
 
     /// A snapshot was installed. Ends calls for changes that it contains, unless their joint configuration still holds.
-    pub(super) fn members_installed(&mut self) {
+    pub(super) fn end_changes_after_install(&mut self) {
         // No other change is made in a joint configuration, so the version is the index of the change that entered it.
         let is_joint = !self.conf_state().voters_outgoing.is_empty();
         let entered = self.membership().version;
         for (caller, change) in self.calls.changes.take_all() {
             match is_joint && change.index == entered {
                 true => self.calls.changes.push(caller, change),
-                false => self.effects.push(changed(caller, change)),
+                false => self.effects.push(changed_effect(caller, change)),
             }
         }
     }
@@ -422,17 +437,17 @@ impl Engine {
     /// Ends the calls for changes whose joint configuration the cluster has left, even if this node has not applied
     /// that yet.
     pub fn finish_joint(&mut self) -> Vec<Effect> {
-        self.calls.changes.take_all().into_iter().map(|(caller, change)| changed(caller, change)).collect()
+        self.calls.changes.take_all().into_iter().map(|(caller, change)| changed_effect(caller, change)).collect()
     }
 
-    /// This Ready is durable: publishes the members that it has changed.
+    /// Publishes changed members once they are durable. `number` is the last durable Ready.
     pub(super) fn publish_members(&mut self, number: u64) {
-        if self.writes.members.take_if(|changed_in| *changed_in <= number).is_some() {
+        if self.writes.members_ready.take_if(|changed_in| *changed_in <= number).is_some() {
             self.effects.push(Effect::Membership);
         }
     }
 
-    fn members_changed(&mut self) {
+    fn step_down_if_removed(&mut self) {
         let raft = &self.raw.raft;
         // raft-rs panics if a leader appends entries without being a member.
         if raft.state == StateRole::Leader && raft.prs().get(self.id).is_none() {
@@ -441,7 +456,7 @@ impl Engine {
     }
 }
 
-fn count_learners_votes(mut change: ConfChangeV2) -> ConfChangeV2 {
+fn mutant_count_learner_votes(mut change: ConfChangeV2) -> ConfChangeV2 {
     if mutants::on(Mutant::CountLearnersVote) {
         use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode};
         for single in change.changes.iter_mut().filter(|single| single.change_type == AddLearnerNode as i32) {
@@ -451,6 +466,6 @@ fn count_learners_votes(mut change: ConfChangeV2) -> ConfChangeV2 {
     change
 }
 
-fn changed(caller: Waiter, JointChange { index, ids }: JointChange) -> Effect {
+fn changed_effect(caller: Waiter, JointChange { index, ids }: JointChange) -> Effect {
     Effect::Ended(caller.token, CallEnd::Changed { index, ids })
 }

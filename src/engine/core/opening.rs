@@ -14,7 +14,7 @@ use crate::engine::election_timeout;
 use crate::engine::formation::Identities;
 use crate::engine::log_view::LogView;
 use crate::engine::membership::Membership;
-use crate::engine::replicated::Replicated;
+use crate::engine::replicated::ReplicatedState;
 use crate::engine::snapshots::{SnapshotPolicy, Snapshots};
 use crate::engine::transfer::Transfers;
 use crate::engine::{Effect, Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
@@ -51,7 +51,7 @@ pub struct EngineSettings {
     /// The most bytes of uncommitted entries in a leader's log.
     pub max_uncommitted_bytes: u64,
     /// The most bytes of applied commands kept in memory for the application. The rest is read from the log.
-    pub max_fresh_bytes: usize,
+    pub max_buffered_bytes: usize,
     /// The most bytes of entries kept in memory for peers and readers.
     pub entry_cache_bytes: usize,
     /// When snapshots are taken.
@@ -61,37 +61,38 @@ pub struct EngineSettings {
 }
 
 /// Durable state that an engine starts from.
-pub struct Opening {
+pub struct InitialState {
     /// The group's id.
     pub group: GroupId,
     /// The state of the group's log: its hard state, and which entries it has.
     pub state: GroupState,
-    /// The snapshot that the log names.
-    pub snapshot: Option<(SnapshotName, Replicated)>,
+    /// The snapshot that the log refers to, with the replicated state in it.
+    pub snapshot: Option<(SnapshotName, ReplicatedState)>,
     /// (index, term) of the last entry in the application's own durable state, if it has one (rule D2).
     pub durable: Option<(u64, u64)>,
     /// Whether the cluster has just been formed. Then [`preferred_leader`] campaigns without waiting for an election
     /// timeout.
-    pub is_fresh: bool,
+    pub is_new_cluster: bool,
 }
 
 impl Engine {
-    /// Creates an engine from the durable state in `opening`.
+    /// Creates an engine from the durable state in `initial`.
     pub fn new(
         settings: &EngineSettings,
-        opening: Opening,
+        initial: InitialState,
         reader: Arc<dyn LogReader>,
         logger: &slog::Logger,
     ) -> Result<Self, Fault> {
-        let Opening { group, mut state, snapshot, durable, is_fresh } = opening;
+        let InitialState { group, mut state, snapshot, durable, is_new_cluster } = initial;
         let begin = state.truncated.0;
         if begin > BOOTSTRAP.0 && snapshot.as_ref().is_none_or(|(name, _)| name.index < begin) {
             return Err(Fault::NoSnapshot { begin });
         }
         // Snapshots and durable state machines contain only committed entries, so they raise the commit index (rule
         // D2).
-        let known = snapshot.as_ref().map_or(0, |(name, _)| name.index);
-        state.hard_state.commit = state.hard_state.commit.max(known).max(durable.map_or(0, |(index, _)| index));
+        let snapshot_index = snapshot.as_ref().map_or(0, |(name, _)| name.index);
+        state.hard_state.commit =
+            state.hard_state.commit.max(snapshot_index).max(durable.map_or(0, |(index, _)| index));
         let (commit, last) = (state.hard_state.commit, state.last_index);
         check_durable(&state, durable)?;
         if commit < begin || commit > last {
@@ -107,7 +108,7 @@ impl Engine {
             id: settings.id,
             election_tick: settings.election_ticks,
             min_election_tick: settings.election_ticks,
-            max_election_tick: election_timeout::RAFT_DRAWS_BELOW,
+            max_election_tick: election_timeout::RAFT_TIMEOUT_RANGE_END,
             heartbeat_tick: settings.heartbeat_ticks,
             // raft-rs starts with the snapshot's members, and replays the entries after this index (rule C4).
             applied,
@@ -123,12 +124,13 @@ impl Engine {
         };
         let is_preferred = preferred_leader(group, &settings.voters) == Some(settings.id);
         let is_alone = settings.voters == [settings.id];
-        let first_election_ticks = if is_alone || (is_fresh && is_preferred) { 2 * settings.election_ticks } else { 0 };
+        let first_election_ticks =
+            if is_alone || (is_new_cluster && is_preferred) { 2 * settings.election_ticks } else { 0 };
         let own = Origin { id: settings.id, boot: settings.boot, nonce: settings.nonce };
-        let founded = Membership::founded(&settings.voters, &settings.identities);
-        let mut applier = Applier::new(own, begin, settings.max_fresh_bytes, founded);
+        let founded = Membership::from_founders(&settings.voters, &settings.identities);
+        let mut applier = Applier::new(own, begin, settings.max_buffered_bytes, founded);
         applier.resume(snapshot, durable.map(|(index, _)| index))?;
-        applier.queue.takes_objects = settings.has_objects;
+        applier.queue.has_objects = settings.has_objects;
         let groups = applier.state.groups.iter().map(|(group, _)| group).collect::<Vec<_>>();
         Ok(Self {
             id: settings.id,
@@ -137,7 +139,7 @@ impl Engine {
             applier,
             calls: Calls::new(own, settings.election_ticks),
             elections: Elections::new(settings, first_election_ticks),
-            leading: None,
+            leader_state: None,
             transfers: Transfers::new(settings.id, settings.election_ticks),
             snapshots: Snapshots::new(settings.snapshots, begin, newest),
             writes: Writes { replays_until: Some(commit), ..Writes::default() },
@@ -153,10 +155,10 @@ impl Engine {
 /// the group's id chooses it, so that the leaders of many groups are spread over the voters.
 pub fn preferred_leader(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
     // Hash the id: group ids are log indexes, and can follow a pattern, such as all being even.
-    let spread = if group == FIRST_GROUP { 0 } else { group.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32 };
+    let hash = if group == FIRST_GROUP { 0 } else { group.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32 };
     let mut voters = voters.to_vec();
     voters.sort_unstable();
-    voters.get(usize::try_from(spread).unwrap_or(0) % voters.len().max(1)).copied()
+    voters.get(usize::try_from(hash).unwrap_or(0) % voters.len().max(1)).copied()
 }
 
 /// Checks that the application's durable state is a prefix of this log (rule D2).

@@ -17,18 +17,18 @@ use crate::mutants::{self, Mutant};
 const LEGACY_TOO_LONG: &str = "the leader's Config.max_entry_bytes is smaller: set it to the same value on all nodes";
 
 impl Engine {
-    /// A command of this node's application.
+    /// Queues a command that this node's application proposes.
     pub fn handle_proposal(&mut self, token: Token, command: Command, deadline_ns: u64) {
         self.calls.proposals.add(token, command, deadline_ns);
     }
 
-    /// No caller waits for these proposals any more. They may still be applied.
+    /// Drops the proposals that no caller waits for any more. They may still be applied.
     pub fn handle_abandoned(&mut self, is_abandoned: impl Fn(Token) -> bool) {
         self.calls.proposals.abandon(is_abandoned);
     }
 
-    /// A command that `from` forwarded to this node as the leader. Returns false if `from` is not the command's origin,
-    /// or was removed.
+    /// Handles a command that `from` has forwarded to this node, which it takes for the leader. Returns false if `from`
+    /// is not the command's origin, or was removed.
     pub fn handle_forwarded(&mut self, from: NodeId, command: Command) -> bool {
         if command.header().origin != from || self.membership().retired.contains(from) {
             return false;
@@ -38,7 +38,7 @@ impl Engine {
             // again.
             self.reject([command.header()], "the leader has not added this node yet", RetryAdvice::Later);
         } else if command.exceeds(self.settings.max_entry_bytes) {
-            let reason = too_long(self.id, self.settings.max_entry_bytes, &command);
+            let reason = too_long_reason(self.id, self.settings.max_entry_bytes, &command);
             self.reject([command.header()], &reason, RetryAdvice::Never);
         } else {
             self.peers.forwarded.push(command);
@@ -54,20 +54,20 @@ impl Engine {
             RetryAdvice::Never if mutants::on(Mutant::RepeatRefused) => RetryAdvice::Later,
             advice => advice,
         };
-        // The refusal of a former leader does not count for the current one.
-        let by_leader = self.raw.raft.leader_id == from;
+        // A refusal by a former leader must not delay commands to the current leader.
+        let is_from_leader = self.raw.raft.leader_id == from;
         match advice {
-            RetryAdvice::Now => return self.calls.proposals.set_room(from),
+            RetryAdvice::Now => return self.calls.proposals.set_leader_has_room(from),
             RetryAdvice::Never => self.calls.proposals.set_final_refusal(reason),
-            RetryAdvice::WhenRoom if by_leader => self.calls.proposals.set_full(from),
-            RetryAdvice::WhenRoom | RetryAdvice::Later => self.calls.proposals.is_held |= by_leader,
+            RetryAdvice::WhenRoom if is_from_leader => self.calls.proposals.set_leader_full(from),
+            RetryAdvice::WhenRoom | RetryAdvice::Later => self.calls.proposals.is_paused |= is_from_leader,
         }
         for number in numbers {
-            self.calls.proposals.refused(*boot, *number, from, advice);
+            self.calls.proposals.handle_refusal(*boot, *number, from, advice);
         }
         if !reason.is_empty() {
-            self.calls.obstacles.change = Some(reason.clone());
-            self.calls.obstacles.refusal = Some(reason.clone());
+            self.calls.wait_reasons.change = Some(reason.clone());
+            self.calls.wait_reasons.refusal = Some(reason.clone());
         }
     }
 
@@ -75,25 +75,25 @@ impl Engine {
     pub(super) fn send_proposals(&mut self, now: Now) -> Result<(), Fault> {
         if self.raw.raft.state == StateRole::Leader {
             let new = || Box::new(LeaderState::new(&self.settings));
-            let mut leading = self.leading.take().unwrap_or_else(new);
-            let led = self.lead(&mut leading, now);
-            self.leading = Some(leading);
-            return led;
+            let mut leading = self.leader_state.take().unwrap_or_else(new);
+            let result = self.append_as_leader(&mut leading, now);
+            self.leader_state = Some(leading);
+            return result;
         }
-        self.leading.take_if(|_| !mutants::on(Mutant::StampFromCutOff));
+        self.leader_state.take_if(|_| !mutants::on(Mutant::StampFromCutOff));
         self.forward();
         self.transfers.transfer_away(BTreeSet::new(), &self.calls.transfers);
         Ok(())
     }
 
-    fn lead(&mut self, leading: &mut LeaderState, now: Now) -> Result<(), Fault> {
+    fn append_as_leader(&mut self, leading: &mut LeaderState, now: Now) -> Result<(), Fault> {
         let term = self.raw.raft.term;
-        if !leading.stamper.leads(term) {
+        if !leading.stamper.is_in_term(term) {
             let log_ns = match mutants::on(Mutant::StampFromApplied) {
                 true => 0,
                 false => last_stamp(self.raw.store())?,
             };
-            leading.stamper.lead(term, log_ns.max(self.applier.state.timestamp_ns), now);
+            leading.stamper.begin_term(term, log_ns.max(self.applier.state.timestamp_ns), now);
         }
         self.append_forwarded(leading, now);
         self.append_own(leading, now);
@@ -108,10 +108,10 @@ impl Engine {
         let (term, leader) = (self.raw.raft.term, self.raw.raft.leader_id);
         let refused = std::mem::take(&mut self.peers.forwarded);
         self.reject(refused.iter().map(Command::header), "this node is not the leader", RetryAdvice::Later);
-        if !self.calls.proposals.is_held && leader != raft::INVALID_ID && self.peers.routes.contains(&leader) {
+        if !self.calls.proposals.is_paused && leader != raft::INVALID_ID && self.peers.connected.contains(&leader) {
             let limit = self.peers.entry_limits.get(&leader).copied().unwrap_or(u64::MAX);
             if limit < self.settings.max_entry_bytes && !mutants::on(Mutant::RepeatRefused) {
-                self.calls.proposals.refuse_longer(limit, |command| too_long(leader, limit, command));
+                self.calls.proposals.refuse_longer(limit, |command| too_long_reason(leader, limit, command));
             }
             let effects = &mut self.effects;
             self.calls.proposals.send_due(Some(leader), term, |command| {
@@ -130,19 +130,19 @@ impl Engine {
         changes.retain(|command| !leading.changes.hold(command.clone()));
         let too_many = changes.iter().map(Command::header);
         self.reject(too_many, "too many pending membership changes", RetryAdvice::Later);
-        let behind = self.followers_without_log();
+        let behind = self.followers_needing_snapshot();
         if !behind.is_empty() {
             // Refuse the commands of a follower that needs a snapshot. The snapshot could contain such a command, and
             // then its caller would not learn the result (rule S5).
-            let is_early = |header: &Header| header.kind.has_result() && behind.contains(&header.origin);
-            let early = forwarded.iter().map(Command::header).filter(is_early).collect::<Vec<_>>();
-            self.reject(early, "the leader sends this node a snapshot first", RetryAdvice::Later);
-            forwarded.retain(|command| !is_early(&command.header()));
+            let awaits_snapshot = |header: &Header| header.kind.has_result() && behind.contains(&header.origin);
+            let deferred = forwarded.iter().map(Command::header).filter(awaits_snapshot).collect::<Vec<_>>();
+            self.reject(deferred, "the leader sends this node a snapshot first", RetryAdvice::Later);
+            forwarded.retain(|command| !awaits_snapshot(&command.header()));
         }
         if forwarded.is_empty() {
             return;
         }
-        if !self.takes_proposals() {
+        if !self.accepts_proposals() {
             let reason = "the leader was removed, or is transferring leadership";
             return self.refuse_until_room(leading, &forwarded, reason);
         }
@@ -154,36 +154,36 @@ impl Engine {
             uncommitted += command.as_bytes().len() as u64;
             before > 0 && uncommitted > self.settings.max_uncommitted_bytes
         });
-        let beyond = forwarded.split_off(full_at.unwrap_or(forwarded.len()));
+        let excess = forwarded.split_off(full_at.unwrap_or(forwarded.len()));
         if !forwarded.is_empty() {
             let first = self.raw.raft.raft_log.last_index() + 1;
             let headers = forwarded.iter().map(Command::header).collect::<Vec<_>>();
             if self.append(leading, forwarded, now) {
-                leading.broadcast.appended_for_others(first..=self.raw.raft.raft_log.last_index());
+                leading.broadcast.record_forwarded(first..=self.raw.raft.raft_log.last_index());
             } else {
                 self.reject(headers, "the leader takes no proposals at the moment", RetryAdvice::Later);
             }
         }
-        if !beyond.is_empty() {
+        if !excess.is_empty() {
             self.calls.proposals.uncommitted_refusals += 1;
             let reason = "the leader's uncommitted entries have reached its Config.max_uncommitted_bytes";
-            self.refuse_until_room(leading, &beyond, reason);
+            self.refuse_until_room(leading, &excess, reason);
         }
     }
 
     fn append_own(&mut self, leading: &mut LeaderState, now: Now) {
-        while self.calls.proposals.due() > 0 && !self.calls.proposals.is_held {
+        while self.calls.proposals.due_count() > 0 && !self.calls.proposals.is_paused {
             let (mut commands, mut bytes, limit) = (Vec::new(), 0, self.settings.max_message_bytes);
             self.calls.proposals.send_due(None, self.raw.raft.term, |command| {
                 if command.is_membership() {
                     return leading.changes.hold(command);
                 }
-                let room = bytes < limit;
-                if room {
+                let has_room = bytes < limit;
+                if has_room {
                     bytes += command.as_bytes().len() as u64;
                     commands.push(command);
                 }
-                room
+                has_room
             });
             if commands.is_empty() {
                 // Only changes of the members were due. The leader holds them, or has no room for more of them.
@@ -191,8 +191,8 @@ impl Engine {
             }
             let numbers = commands.iter().map(|command| command.header().number).collect::<Vec<_>>();
             if !self.append(leading, commands, now) {
-                self.calls.proposals.not_appended(&numbers);
-                self.calls.proposals.is_held = true;
+                self.calls.proposals.requeue(&numbers);
+                self.calls.proposals.is_paused = true;
             }
         }
     }
@@ -204,13 +204,13 @@ impl Engine {
     }
 
     /// Whether this node, as the leader, takes proposals if there is room.
-    fn takes_proposals(&self) -> bool {
+    fn accepts_proposals(&self) -> bool {
         let raft = &self.raw.raft;
         raft.lead_transferee.is_none() && raft.prs().get(self.id).is_some()
     }
 
     /// The followers that need a snapshot, because they lack entries that are no longer in the log.
-    fn followers_without_log(&self) -> Vec<NodeId> {
+    fn followers_needing_snapshot(&self) -> Vec<NodeId> {
         let (members, begin) = (self.raw.raft.prs(), self.raw.store().truncated_index());
         let needs_snapshot = |id: &NodeId, progress: &Progress| {
             // A new leader does not know yet which entries the voters have. They probably have all.
@@ -223,15 +223,15 @@ impl Engine {
     /// Notifies followers whose commands were refused for lack of room, once there is room. Only then do they send the
     /// commands again, so there must be room for all that a follower may send at once.
     fn report_room(&mut self, leading: &mut LeaderState) {
-        if leading.waiting_for_room.is_empty() || !self.takes_proposals() {
+        if leading.waiting_for_room.is_empty() || !self.accepts_proposals() {
             return;
         }
-        let least = (FORWARDED_BYTES_MAX as u64).min(self.settings.max_uncommitted_bytes / 2);
-        let mut promised = 0;
+        let min_bytes = (FORWARDED_BYTES_MAX as u64).min(self.settings.max_uncommitted_bytes / 2);
+        let mut reserved = 0;
         for (to, bytes) in std::mem::take(&mut leading.waiting_for_room) {
-            let wanted = promised + bytes.max(least).min(self.settings.max_uncommitted_bytes / 2);
-            if self.has_room_for(wanted) {
-                promised = wanted;
+            let needed = reserved + bytes.max(min_bytes).min(self.settings.max_uncommitted_bytes / 2);
+            if self.has_room_for(needed) {
+                reserved = needed;
                 let rejection = Rejection { advice: RetryAdvice::Now, ..Rejection::default() };
                 self.effects.push(Effect::Reject { to, rejection });
             } else {
@@ -250,7 +250,7 @@ impl Engine {
     /// Appends commands as the leader, all at once: raft-rs sends one message to each peer.
     pub(super) fn append(&mut self, leading: &mut LeaderState, commands: Vec<Command>, now: Now) -> bool {
         let stamp_ns = leading.stamper.stamp(now);
-        let is_about_groups = commands.iter().any(|command| CommandKind::Group.is_of(command.as_bytes()));
+        let is_about_groups = commands.iter().any(|command| CommandKind::Group.is_kind_of(command.as_bytes()));
         let entries = commands.into_iter().map(|mut command| {
             command.set_time(stamp_ns, now.wall_ns);
             Entry { data: command.into_bytes(), ..Default::default() }
@@ -269,7 +269,7 @@ impl Engine {
         let is_appended = self.raw.raft.step(message).is_ok();
         let raft = &self.raw.raft;
         if is_appended {
-            leading.broadcast.appended(&self.raw);
+            leading.broadcast.record_broadcast(&self.raw);
         } else if raft.lead_transferee.is_none() && raft.prs().get(self.id).is_some() {
             self.calls.proposals.uncommitted_refusals += 1;
         }
@@ -290,7 +290,7 @@ impl Engine {
 }
 
 /// Why `leader` never appends this command.
-fn too_long(leader: NodeId, max_entry_bytes: u64, command: &Command) -> String {
+fn too_long_reason(leader: NodeId, max_entry_bytes: u64, command: &Command) -> String {
     let bytes = command.payload().len();
     format!(
         "a proposal of {bytes} bytes is longer than Config.max_entry_bytes = {max_entry_bytes} of node {leader}, which \
@@ -300,7 +300,7 @@ fn too_long(leader: NodeId, max_entry_bytes: u64, command: &Command) -> String {
 
 /// The replicated time of an entry, if it has one.
 fn stamp_of(entry: &Entry) -> Option<u64> {
-    let context = members::context(entry);
+    let context = members::conf_change_context(entry);
     let bytes = context.as_deref().unwrap_or(&entry.data);
     command::decode(bytes).ok().map(|header| header.timestamp_ns)
 }

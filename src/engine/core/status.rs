@@ -1,11 +1,11 @@
-//! The engine's figures for the node's status.
+//! The engine's indexes and counters, for the node's status.
 
 use raft::{ProgressState, StateRole};
 
 use super::Engine;
 use crate::engine::NodeId;
 
-/// Figures of one group.
+/// The status of one group's engine.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EngineStatus {
     /// `"leader"`, `"follower"`, `"candidate"` or `"pre-candidate"`.
@@ -18,7 +18,7 @@ pub struct EngineStatus {
     pub commit: u64,
     /// Last entry that the engine has applied.
     pub applied: u64,
-    /// Index of the newest snapshot that the log names durably; 0 if there is none.
+    /// Index of the newest snapshot that the log durably refers to; 0 if there is none.
     pub snapshot_index: u64,
     /// Bytes of that snapshot's file.
     pub snapshot_bytes: u64,
@@ -46,7 +46,7 @@ pub struct EngineStatus {
 
 /// How much a replica has applied, and keeps on its disk. The node measures a group's load with it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Volume {
+pub struct ReplicaUsage {
     /// Index before the first entry in the log.
     pub truncated: u64,
     /// Last entry that the engine has applied.
@@ -55,7 +55,7 @@ pub struct Volume {
     pub commands: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// Bytes of the snapshot that the log names durably.
+    /// Bytes of the snapshot that the log durably refers to.
     pub snapshot_bytes: u64,
 }
 
@@ -70,8 +70,8 @@ pub struct PeerProgress {
 
 impl Engine {
     /// What the replica has applied, and keeps.
-    pub fn volume(&self) -> Volume {
-        Volume {
+    pub fn usage(&self) -> ReplicaUsage {
+        ReplicaUsage {
             truncated: self.raw.store().truncated_index(),
             applied: self.applier.state.index,
             commands: self.applier.applied_commands,
@@ -80,17 +80,17 @@ impl Engine {
         }
     }
 
-    /// Figures as of now.
+    /// The current status.
     pub fn status(&self) -> EngineStatus {
         let raft = &self.raw.raft;
-        let leads = raft.state == StateRole::Leader;
+        let is_leader = raft.state == StateRole::Leader;
         let peers = raft.prs().iter().filter(|(id, _)| **id != self.id).map(|(id, progress)| {
             let state = match progress.state {
                 ProgressState::Probe => "probe",
                 ProgressState::Replicate => "replicate",
                 ProgressState::Snapshot => "snapshot",
             };
-            (*id, leads.then_some(PeerProgress { matched: progress.matched, state }))
+            (*id, is_leader.then_some(PeerProgress { matched: progress.matched, state }))
         });
         let mut peers = peers.collect::<Vec<_>>();
         peers.sort_unstable_by_key(|(id, _)| *id);
@@ -112,7 +112,7 @@ impl Engine {
             timestamp_ns: self.applier.state.timestamp_ns,
             pending_proposals: self.calls.proposals.len() as u64,
             reproposals: self.calls.proposals.reproposals,
-            duplicates_skipped: self.applier.duplicates,
+            duplicates_skipped: self.applier.skipped_commands,
             clients: self.applier.state.clients.len(),
             key_refusals: self.calls.proposals.key_refusals,
             uncommitted_refusals: self.calls.proposals.uncommitted_refusals,

@@ -6,13 +6,13 @@ use super::Engine;
 
 impl Engine {
     /// Sends the commit index now if it is waiting to be sent. Returns whether it was.
-    pub fn expedite(&mut self) -> bool {
-        let waiting = self.leading.as_mut().filter(|leading| leading.broadcast.due_ns() < u64::MAX);
+    pub fn flush_commit_broadcast(&mut self) -> bool {
+        let waiting = self.leader_state.as_mut().filter(|leading| leading.broadcast.due_ns() < u64::MAX);
         waiting.map(|leading| leading.broadcast.expedite()).is_some()
     }
 
     /// Steps a message without checking it.
-    pub fn step_unguarded(&mut self, message: Message) {
+    pub fn step_unchecked(&mut self, message: Message) {
         let _ = self.raw.step(message);
     }
 
@@ -23,9 +23,9 @@ impl Engine {
 
     /// Appends an entry as the leader, without checks.
     pub fn append_for_test(&mut self, entry: Entry) -> bool {
-        let mut leading = self.leading.take().expect("it leads");
+        let mut leading = self.leader_state.take().expect("it leads");
         let is_appended = self.append_entries(&mut leading, vec![entry]);
-        self.leading = Some(leading);
+        self.leader_state = Some(leading);
         is_appended
     }
 }

@@ -11,48 +11,48 @@ pub(super) const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// The last entries of the log, without a gap. Those that are not durable are always among them.
 pub struct EntryCache {
-    entries: VecDeque<Cached>,
+    entries: VecDeque<CachedEntry>,
     bytes: usize,
     bytes_max: usize,
     /// The highest Ready known to be durable.
-    durable: u64,
+    durable_ready: u64,
 }
 
-struct Cached {
+struct CachedEntry {
     entry: Entry,
     /// The Ready that wrote it.
     ready: u64,
 }
 
-pub(super) fn weight(entry: &Entry) -> usize {
+pub(super) fn memory_bytes(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + ENTRY_OVERHEAD_BYTES
 }
 
 impl EntryCache {
     pub fn new(bytes_max: usize) -> Self {
-        Self { entries: VecDeque::new(), bytes: 0, bytes_max, durable: 0 }
+        Self { entries: VecDeque::new(), bytes: 0, bytes_max, durable_ready: 0 }
     }
 
     /// Adds the entries of a Ready. They replace those from their first index on.
     pub fn append(&mut self, ready: u64, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         while self.entries.back().is_some_and(|cached| cached.entry.index >= first.index) {
-            self.entries.pop_back().inspect(|cached| self.bytes -= weight(&cached.entry));
+            self.entries.pop_back().inspect(|cached| self.bytes -= memory_bytes(&cached.entry));
         }
         for entry in entries {
-            self.bytes += weight(entry);
-            self.entries.push_back(Cached { entry: entry.clone(), ready });
+            self.bytes += memory_bytes(entry);
+            self.entries.push_back(CachedEntry { entry: entry.clone(), ready });
         }
     }
 
     /// Every Ready up to this one is durable. Drops the oldest entries while the cache exceeds its limit, but only
-    /// those whose own Ready is durable. The index is not enough: the disk may still have an older entry there (rule
-    /// P3).
+    /// those whose own Ready is durable. It is not enough that an entry's index is on the disk: the disk may still have
+    /// an older entry at that index (rule P3).
     pub fn mark_durable(&mut self, ready: u64) {
-        self.durable = ready;
+        self.durable_ready = ready;
         let ready = if mutants::on(Mutant::CutCacheByIndex) { u64::MAX } else { ready };
         while self.bytes > self.bytes_max && self.entries.front().is_some_and(|front| front.ready <= ready) {
-            self.entries.pop_front().inspect(|cached| self.bytes -= weight(&cached.entry));
+            self.entries.pop_front().inspect(|cached| self.bytes -= memory_bytes(&cached.entry));
         }
     }
 
@@ -62,14 +62,14 @@ impl EntryCache {
     }
 
     /// Changes the limit.
-    pub fn limit(&mut self, bytes_max: usize) {
+    pub fn set_limit(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
-        self.mark_durable(self.durable);
+        self.mark_durable(self.durable_ready);
     }
 
     pub fn compact(&mut self, index: u64) {
         while self.entries.front().is_some_and(|cached| cached.entry.index <= index) {
-            self.entries.pop_front().inspect(|cached| self.bytes -= weight(&cached.entry));
+            self.entries.pop_front().inspect(|cached| self.bytes -= memory_bytes(&cached.entry));
         }
     }
 
@@ -85,8 +85,8 @@ impl EntryCache {
 
     #[cfg(feature = "sim")]
     pub fn durable_bytes(&self) -> usize {
-        let others = self.entries.iter().rev().take_while(|cached| cached.ready > self.durable);
-        self.bytes - others.map(|cached| weight(&cached.entry)).sum::<usize>()
+        let not_durable = self.entries.iter().rev().take_while(|cached| cached.ready > self.durable_ready);
+        self.bytes - not_durable.map(|cached| memory_bytes(&cached.entry)).sum::<usize>()
     }
 }
 
@@ -109,15 +109,15 @@ mod tests {
     }
 
     #[test]
-    fn a_lower_limit_holds_at_once_but_for_what_is_not_durable() {
+    fn a_lower_limit_evicts_durable_entries_at_once() {
         let entry = |index| Entry { index, term: 2, ..Default::default() };
         let mut cache = EntryCache::new(usize::MAX);
         cache.append(1, &[entry(2), entry(3)]);
         cache.mark_durable(1);
         cache.append(2, &[entry(4)]);
-        cache.limit(2 * ENTRY_OVERHEAD_BYTES);
+        cache.set_limit(2 * ENTRY_OVERHEAD_BYTES);
         assert_eq!(cache.first_index(), Some(3));
-        cache.limit(0);
+        cache.set_limit(0);
         assert_eq!(cache.first_index(), Some(4));
     }
 }

@@ -31,8 +31,8 @@ impl Terms {
 
     /// The log now begins after `index`.
     pub fn compact(&mut self, index: u64, term: u64) {
-        let live = self.runs.partition_point(|run| run.first_index <= index + 1);
-        self.runs.drain(..live.saturating_sub(1));
+        let runs_through_first = self.runs.partition_point(|run| run.first_index <= index + 1);
+        self.runs.drain(..runs_through_first.saturating_sub(1));
         self.truncated = (index, term);
     }
 
@@ -42,7 +42,7 @@ impl Terms {
         (self.truncated, self.last_index) = ((index, term), index);
     }
 
-    pub fn of(&self, index: u64) -> raft::Result<u64> {
+    pub fn term_at(&self, index: u64) -> raft::Result<u64> {
         if index == self.truncated.0 {
             return Ok(self.truncated.1);
         }
@@ -52,8 +52,8 @@ impl Terms {
         if index > self.last_index {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
-        let behind = self.runs.partition_point(|run| run.first_index <= index);
-        match behind.checked_sub(1).and_then(|at| self.runs.get(at)) {
+        let runs_through_index = self.runs.partition_point(|run| run.first_index <= index);
+        match runs_through_index.checked_sub(1).and_then(|at| self.runs.get(at)) {
             Some(run) => Ok(run.term),
             None => Err(raft::Error::Store(StorageError::Unavailable)),
         }
@@ -70,8 +70,8 @@ mod tests {
         let mut terms = Terms { truncated: (1, 1), last_index: 1, runs: VecDeque::new() };
         terms.append(&[entry(2, 2), entry(3, 2), entry(4, 3)]);
         terms.append(&[entry(3, 5)]);
-        assert_eq!((1..=3).map(|index| terms.of(index).unwrap()).collect::<Vec<_>>(), [1, 2, 5]);
-        assert!(matches!(terms.of(4), Err(raft::Error::Store(StorageError::Unavailable))));
-        assert!(matches!(terms.of(0), Err(raft::Error::Store(StorageError::Compacted))));
+        assert_eq!((1..=3).map(|index| terms.term_at(index).unwrap()).collect::<Vec<_>>(), [1, 2, 5]);
+        assert!(matches!(terms.term_at(4), Err(raft::Error::Store(StorageError::Unavailable))));
+        assert!(matches!(terms.term_at(0), Err(raft::Error::Store(StorageError::Compacted))));
     }
 }

@@ -42,16 +42,16 @@ fn expire(proposals: &mut Proposals, now_ns: u64) -> Vec<(Token, Failure)> {
 fn s1_numbers_are_kept_through_every_attempt_and_the_floor_follows_what_is_resolved() {
     let mut proposals = proposals(3);
     assert_eq!(send(&mut proposals, None, 2), [(1, 1), (2, 1), (3, 1)]);
-    assert_eq!(proposals.applied(&header(2)), Some((2, 200)));
+    assert_eq!(proposals.take_applied(&header(2)), Some((2, 200)));
     assert_eq!(proposals.window.floor, 1);
-    assert_eq!(proposals.applied(&header(1)), Some((1, 100)));
+    assert_eq!(proposals.take_applied(&header(1)), Some((1, 100)));
     assert_eq!(proposals.window.floor, 3);
-    assert_eq!(proposals.applied(&header(1)), None, "resolved once");
+    assert_eq!(proposals.take_applied(&header(1)), None, "resolved once");
     let of = |id, boot, nonce| header_of(Origin { id, boot, nonce }, 3);
     for other in [of(9, 1, 7), of(1, 9, 7), of(1, 1, 9)] {
-        assert_eq!(proposals.applied(&other), None, "another node's, another boot's, a copy's number");
+        assert_eq!(proposals.take_applied(&other), None, "another node's, another boot's, a copy's number");
     }
-    proposals.term_began(3);
+    proposals.handle_new_term(3);
     assert_eq!(send(&mut proposals, Some(2), 3), [(3, 3)]);
     assert_eq!(proposals.reproposals, 1);
 }
@@ -60,22 +60,22 @@ fn s1_numbers_are_kept_through_every_attempt_and_the_floor_follows_what_is_resol
 fn another_attempt_is_due_when_the_last_can_no_longer_succeed() {
     let mut proposals = proposals(1);
     send(&mut proposals, Some(2), 5);
-    proposals.term_began(5);
-    proposals.route_lost(3);
-    assert_eq!(proposals.due(), 0);
-    proposals.route_lost(2);
+    proposals.handle_new_term(5);
+    proposals.handle_disconnected(3);
+    assert_eq!(proposals.due_count(), 0);
+    proposals.handle_disconnected(2);
     assert_eq!(send(&mut proposals, Some(2), 5).len(), 1);
-    proposals.refused(1, 1, 2, RetryAdvice::Later);
-    proposals.leader_changed();
+    proposals.handle_refusal(1, 1, 2, RetryAdvice::Later);
+    proposals.handle_leader_change();
     assert_eq!(send(&mut proposals, None, 6).len(), 1);
-    proposals.refused(1, 1, 2, RetryAdvice::Later);
-    assert_eq!(proposals.due(), 0, "a late refusal by an old leader does not touch the newer attempt");
-    proposals.term_began(7);
+    proposals.handle_refusal(1, 1, 2, RetryAdvice::Later);
+    assert_eq!(proposals.due_count(), 0, "a late refusal by an old leader does not touch the newer attempt");
+    proposals.handle_new_term(7);
     assert_eq!(send(&mut proposals, None, 7).len(), 1);
 }
 
 #[test]
-fn an_attempt_without_an_end_is_made_again_and_less_and_less_often() {
+fn an_unanswered_attempt_is_repeated_at_growing_intervals() {
     let mut proposals = proposals(1);
     let mut made_at = Vec::new();
     for tick in 0..200 {
@@ -96,19 +96,19 @@ fn refusals_and_lost_connections_do_not_make_the_next_attempt_wait_longer() {
     let mut proposals = proposals(1);
     for _ in 0..9 {
         send(&mut proposals, Some(2), 2);
-        proposals.refused(1, 1, 2, RetryAdvice::Later);
+        proposals.handle_refusal(1, 1, 2, RetryAdvice::Later);
         send(&mut proposals, Some(2), 2);
-        proposals.route_lost(2);
+        proposals.handle_disconnected(2);
     }
     send(&mut proposals, Some(2), 2);
     let waited = (1..).find(|_| {
         proposals.tick();
-        proposals.due() > 0
+        proposals.due_count() > 0
     });
     assert_eq!(waited, Some(20));
 }
 
-/// Returns those of the next `ticks` in which commands are sent to node 2. `answer` plays node 2's reply each time.
+/// Returns those of the next `ticks` in which commands are sent to node 2. `answer` simulates node 2's reply each time.
 fn sent_at(proposals: &mut Proposals, ticks: u64, mut answer: impl FnMut(&mut Proposals)) -> Vec<u64> {
     let mut at = Vec::new();
     for tick in 0..ticks {
@@ -122,12 +122,12 @@ fn sent_at(proposals: &mut Proposals, ticks: u64, mut answer: impl FnMut(&mut Pr
 }
 
 #[test]
-fn what_is_refused_again_and_again_waits_longer_each_time_and_not_under_another_leader() {
+fn the_pause_grows_with_each_refusal_and_ends_with_a_new_leader() {
     let mut proposals = proposals(1);
-    let at = sent_at(&mut proposals, 40, |proposals| proposals.refused(1, 1, 2, RetryAdvice::Later));
+    let at = sent_at(&mut proposals, 40, |proposals| proposals.handle_refusal(1, 1, 2, RetryAdvice::Later));
     assert_eq!(at, [0, 1, 3, 7, 15, 31]);
     assert_eq!(send(&mut proposals, Some(2), 2).len(), 0);
-    proposals.leader_changed();
+    proposals.handle_leader_change();
     assert_eq!(send(&mut proposals, Some(3), 3).len(), 1);
 }
 
@@ -136,14 +136,14 @@ fn a_full_leader_is_sent_nothing_until_it_has_room() {
     let mut proposals = proposals(2);
     proposals.send_due(Some(2), 2, |command| command.header().number == 1);
     let refuse = |proposals: &mut Proposals| {
-        proposals.set_full(2);
-        (1..=2).for_each(|number| proposals.refused(1, number, 2, RetryAdvice::WhenRoom));
+        proposals.set_leader_full(2);
+        (1..=2).for_each(|number| proposals.handle_refusal(1, number, 2, RetryAdvice::WhenRoom));
     };
     refuse(&mut proposals);
     assert_eq!(sent_at(&mut proposals, 19, |_| {}), Vec::<u64>::new(), "the second one waits as well");
-    proposals.set_room(3);
+    proposals.set_leader_has_room(3);
     assert!(send(&mut proposals, Some(2), 2).is_empty(), "another node's room");
-    proposals.set_room(2);
+    proposals.set_leader_has_room(2);
     assert_eq!(send(&mut proposals, Some(2), 2).len(), 2);
     refuse(&mut proposals);
     // The leader's message that it has room can be lost.
@@ -165,7 +165,7 @@ fn too_long() -> Failure {
 }
 
 #[test]
-fn what_the_leader_never_takes_ends_at_once_and_holds_up_nothing() {
+fn a_command_that_is_too_long_fails_at_once_and_delays_no_other() {
     let mut proposals = long_and_short();
     proposals.refuse_longer(99, |_| "too long".into());
     assert_eq!(proposals.take_ended(), [(1, too_long())]);
@@ -175,29 +175,29 @@ fn what_the_leader_never_takes_ends_at_once_and_holds_up_nothing() {
     let mut proposals = long_and_short();
     assert_eq!(send(&mut proposals, Some(2), 2).len(), 3);
     proposals.set_final_refusal("too long");
-    proposals.refused(1, 1, 2, RetryAdvice::Never);
+    proposals.handle_refusal(1, 1, 2, RetryAdvice::Never);
     assert_eq!(proposals.take_ended(), [(1, too_long())]);
-    assert_eq!((proposals.window.floor, proposals.due()), (2, 0));
+    assert_eq!((proposals.window.floor, proposals.due_count()), (2, 0));
 }
 
 #[test]
-fn s4_what_is_too_long_for_this_leader_may_be_in_the_log_of_the_last_one() {
-    let barred = || {
+fn s4_a_command_too_long_for_this_leader_may_be_in_the_log_of_the_previous_one() {
+    let refused_permanently = || {
         let mut proposals = long_and_short();
         send(&mut proposals, Some(2), 2);
-        proposals.route_lost(2);
+        proposals.handle_disconnected(2);
         proposals.refuse_longer(99, |_| "too long".into());
         assert_eq!(proposals.take_ended(), []);
         assert_eq!(send(&mut proposals, Some(3), 3), [(2, 1), (3, 1)]);
         proposals
     };
-    assert!(barred().applied(&header(1)).is_some());
-    let mut proposals = barred();
+    assert!(refused_permanently().take_applied(&header(1)).is_some());
+    let mut proposals = refused_permanently();
     (0..20).for_each(|_| proposals.tick());
     assert_eq!(proposals.take_ended(), [(1, Failure::Unknown { reason: "too long".into() })]);
     assert_eq!(proposals.window.floor, 2);
-    let mut proposals = barred();
-    proposals.leader_changed();
+    let mut proposals = refused_permanently();
+    proposals.handle_leader_change();
     assert_eq!(send(&mut proposals, Some(4), 4), [(1, 1)], "another leader may take it");
 }
 
@@ -208,14 +208,14 @@ fn s4_two_copies_that_one_leader_refuses_are_not_committed() {
     (0..20).for_each(|_| proposals.tick());
     assert_eq!(send(&mut proposals, Some(2), 2).len(), 3, "the answer took its time");
     proposals.set_final_refusal("too long");
-    proposals.refused(1, 1, 2, RetryAdvice::Never);
+    proposals.handle_refusal(1, 1, 2, RetryAdvice::Never);
     assert_eq!(proposals.take_ended(), []);
-    proposals.refused(1, 1, 2, RetryAdvice::Never);
+    proposals.handle_refusal(1, 1, 2, RetryAdvice::Never);
     assert_eq!(proposals.take_ended(), [(1, too_long())]);
 }
 
 #[test]
-fn what_is_on_its_way_to_the_leader_is_bounded() {
+fn the_bytes_of_forwarded_commands_are_bounded() {
     let mut proposals = Proposals::new(OWN, 10);
     for token in 0..40 {
         proposals.add(token, Command::new(&[0; 1 << 20]), u64::MAX);
@@ -223,9 +223,9 @@ fn what_is_on_its_way_to_the_leader_is_bounded() {
     let first = send(&mut proposals, Some(2), 2).len();
     assert_eq!(first, 16);
     assert_eq!(send(&mut proposals, Some(2), 2).len(), 0);
-    assert!(proposals.applied(&header(1)).is_some());
+    assert!(proposals.take_applied(&header(1)).is_some());
     assert_eq!(send(&mut proposals, Some(2), 2), [(17, 2)]);
-    proposals.route_lost(2);
+    proposals.handle_disconnected(2);
     assert_eq!(send(&mut proposals, None, 3).len(), 39, "into this node's own log there is no such bound");
 }
 
@@ -233,20 +233,20 @@ fn what_is_on_its_way_to_the_leader_is_bounded() {
 fn s4_not_committed_is_claimed_only_if_every_attempt_was_refused_or_none_was_made() {
     let mut proposals = proposals(3);
     proposals.send_due(Some(2), 2, |command| command.header().number < 3);
-    proposals.refused(1, 1, 2, RetryAdvice::Later);
+    proposals.handle_refusal(1, 1, 2, RetryAdvice::Later);
     let failed = expire(&mut proposals, 300);
     let unsent = Failure::TimedOutUnsent { reason: "no leader".into() };
     assert_eq!(failed, [(1, unsent.clone()), (2, Failure::TimedOut), (3, unsent)]);
-    assert_eq!((proposals.window.floor, proposals.len(), proposals.due()), (4, 0, 0));
+    assert_eq!((proposals.window.floor, proposals.len(), proposals.due_count()), (4, 0, 0));
 }
 
 #[test]
-fn s4_a_refusal_after_an_attempt_of_unknown_end_claims_nothing() {
+fn s4_a_refusal_after_a_lost_attempt_leaves_the_outcome_unknown() {
     let mut proposals = proposals(1);
     send(&mut proposals, Some(2), 2);
-    proposals.route_lost(2);
+    proposals.handle_disconnected(2);
     send(&mut proposals, Some(2), 2);
-    proposals.refused(1, 1, 2, RetryAdvice::Later);
+    proposals.handle_refusal(1, 1, 2, RetryAdvice::Later);
     assert_eq!(expire(&mut proposals, 100), [(1, Failure::TimedOut)]);
 }
 
@@ -268,9 +268,9 @@ fn deadlines_pass_in_their_own_order() {
 fn s1_beyond_the_window_a_proposal_waits_for_a_number() {
     let mut proposals = proposals(WINDOW + 1);
     assert_eq!(send(&mut proposals, None, 2).len() as u64, WINDOW);
-    proposals.applied(&header(2));
-    assert_eq!(proposals.due(), 0, "the floor did not move");
-    proposals.applied(&header(1));
+    proposals.take_applied(&header(2));
+    assert_eq!(proposals.due_count(), 0, "the floor did not move");
+    proposals.take_applied(&header(1));
     assert_eq!(send(&mut proposals, None, 2), [(WINDOW + 1, 3)]);
 }
 
@@ -284,18 +284,18 @@ fn s1_a_change_that_waits_for_a_learner_leaves_room_for_other_proposals() {
     }
     send(&mut proposals, None, 2);
     for number in 2..=WINDOW {
-        proposals.applied(&header(number));
+        proposals.take_applied(&header(number));
     }
     proposals.tick();
-    assert!(proposals.is_blocked() && proposals.due() == 0, "a copy of the change may be in a log");
-    proposals.not_appended(&[1]);
+    assert!(proposals.is_blocked() && proposals.due_count() == 0, "a copy of the change may be in a log");
+    proposals.requeue(&[1]);
     assert_eq!(send(&mut proposals, None, 2), [(WINDOW + 1, WINDOW + 1), (WINDOW + 2, WINDOW + 1)]);
-    assert_eq!(proposals.applied(&header(1)), None);
-    assert_eq!(proposals.applied(&header(WINDOW + 1)), Some((1, u64::MAX)), "the change");
+    assert_eq!(proposals.take_applied(&header(1)), None);
+    assert_eq!(proposals.take_applied(&header(WINDOW + 1)), Some((1, u64::MAX)), "the change");
 }
 
 #[test]
-fn closing_ends_everything_with_what_is_known() {
+fn closing_fails_every_proposal_as_sent_or_unsent() {
     let mut proposals = proposals(2);
     proposals.send_due(None, 2, |command| command.header().number == 1);
     let mut failed = Vec::new();

@@ -21,37 +21,39 @@ pub(super) enum Attempt {
     Refused { by: NodeId, retry: u64 },
     /// Refused for good, for example as too long, while an earlier attempt may be in a log. If the command is not
     /// applied by tick `until`, and no other leader takes it, its outcome is unknown.
-    Barred { until: u64 },
+    RefusedPermanently { until: u64 },
 }
 
 impl Attempt {
     /// The tick at which this attempt is repeated or given up; `u64::MAX` for none.
     fn ends_at(self) -> u64 {
         match self {
-            Self::Forwarded { retry: at, .. } | Self::Refused { retry: at, .. } | Self::Barred { until: at } => at,
+            Self::Forwarded { retry: at, .. }
+            | Self::Refused { retry: at, .. }
+            | Self::RefusedPermanently { until: at } => at,
             Self::Due | Self::Appended { .. } => u64::MAX,
         }
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct NumberedProposal {
     pub token: Token,
     pub command: Command,
     pub deadline_ns: u64,
     pub attempt: Attempt,
     /// The number of attempts, and how many of them were refused. A refused attempt has appended nothing.
     pub attempts: u32,
-    pub refused: u32,
+    pub refused_attempts: u32,
     /// Refusals in a row. The pause doubles with each.
-    pub refusals: u32,
+    pub refusals_in_a_row: u32,
     /// Attempts in a row without any answer. The time until the next doubles with each.
-    pub late: u32,
+    pub unanswered_in_a_row: u32,
 }
 
-impl Pending {
+impl NumberedProposal {
     pub fn may_be_in_a_log(&self) -> bool {
-        self.attempts > self.refused && !mutants::on(Mutant::TimedOutMeansNotCommitted)
+        self.attempts > self.refused_attempts && !mutants::on(Mutant::TimedOutMeansNotCommitted)
     }
 }
 
@@ -61,7 +63,7 @@ impl Pending {
 pub(super) struct Window {
     /// The number of `slots[0]`. All lower ones have ended.
     pub floor: u64,
-    slots: VecDeque<Option<Pending>>,
+    slots: VecDeque<Option<NumberedProposal>>,
     /// The number of proposals that have not ended.
     pub pending: usize,
     /// The number of proposals whose next attempt is due.
@@ -95,39 +97,48 @@ impl Window {
     pub fn push(&mut self, Waiter { token, deadline_ns }: Waiter, command: Command) {
         self.first_due = self.first_due.min(self.numbers().end);
         let (attempt, attempts, refused, refusals, late) = (Attempt::Due, 0, 0, 0, 0);
-        let pending = Pending { token, command, deadline_ns, attempt, attempts, refused, refusals, late };
+        let pending = NumberedProposal {
+            token,
+            command,
+            deadline_ns,
+            attempt,
+            attempts,
+            refused_attempts: refused,
+            refusals_in_a_row: refusals,
+            unanswered_in_a_row: late,
+        };
         self.slots.push_back(Some(pending));
         self.pending += 1;
         self.due += 1;
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Pending> {
+    pub fn iter(&self) -> impl Iterator<Item = &NumberedProposal> {
         self.slots.iter().flatten()
     }
 
-    fn slot(&mut self, number: u64) -> Option<&mut Option<Pending>> {
+    fn slot(&mut self, number: u64) -> Option<&mut Option<NumberedProposal>> {
         let at = number.checked_sub(self.floor)?;
         self.slots.get_mut(usize::try_from(at).ok()?)
     }
 
-    pub fn get(&mut self, number: u64) -> Option<&mut Pending> {
+    pub fn get(&mut self, number: u64) -> Option<&mut NumberedProposal> {
         self.slot(number)?.as_mut()
     }
 
     /// Removes a proposal that has ended. [`Self::raise_floor`] must follow.
-    pub fn take(&mut self, number: u64) -> Option<Pending> {
+    pub fn take(&mut self, number: u64) -> Option<NumberedProposal> {
         let pending = self.slot(number)?.take()?;
         self.pending -= 1;
-        self.ended(pending.attempt, pending.command.as_bytes().len());
+        self.uncount_attempt(pending.attempt, pending.command.as_bytes().len());
         Some(pending)
     }
 
     /// Subtracts an attempt from the counters. `bytes` is the length of its command.
-    fn ended(&mut self, attempt: Attempt, bytes: usize) {
+    fn uncount_attempt(&mut self, attempt: Attempt, bytes: usize) {
         match attempt {
             Attempt::Due => self.due -= 1,
             Attempt::Forwarded { .. } => self.forwarded_bytes -= bytes,
-            Attempt::Appended { .. } | Attempt::Refused { .. } | Attempt::Barred { .. } => {}
+            Attempt::Appended { .. } | Attempt::Refused { .. } | Attempt::RefusedPermanently { .. } => {}
         }
     }
 
@@ -143,7 +154,7 @@ impl Window {
         self.first_due.max(self.floor)..self.numbers().end
     }
 
-    pub fn next_due(&mut self) -> Option<(u64, &mut Pending)> {
+    pub fn next_due(&mut self) -> Option<(u64, &mut NumberedProposal)> {
         if self.due == 0 {
             self.first_due = u64::MAX;
             return None;
@@ -155,51 +166,53 @@ impl Window {
         self.get(number).map(|pending| (number, pending))
     }
 
-    pub fn numbers_where(&self, which: impl Fn(Attempt) -> bool) -> Vec<u64> {
+    pub fn numbers_where(&self, predicate: impl Fn(Attempt) -> bool) -> Vec<u64> {
         let slots = (self.floor..).zip(&self.slots);
-        let matching = slots.filter(|(_, slot)| slot.as_ref().is_some_and(|pending| which(pending.attempt)));
+        let matching = slots.filter(|(_, slot)| slot.as_ref().is_some_and(|pending| predicate(pending.attempt)));
         matching.map(|(number, _)| number).collect()
     }
 
-    /// The current attempt has ended, or there was none, and `next` replaces it.
+    /// Sets the attempt of proposal `number` to `next`, and updates the counters.
     pub fn replace(&mut self, number: u64, next: Attempt) {
         let Some(pending) = self.get(number) else { return };
         let ended = std::mem::replace(&mut pending.attempt, next);
         let bytes = pending.command.as_bytes().len();
-        self.ended(ended, bytes);
+        self.uncount_attempt(ended, bytes);
         match next {
             Attempt::Due => {
                 self.due += 1;
                 self.first_due = self.first_due.min(number);
             }
             Attempt::Forwarded { .. } => self.forwarded_bytes += bytes,
-            Attempt::Appended { .. } | Attempt::Refused { .. } | Attempt::Barred { .. } => {}
+            Attempt::Appended { .. } | Attempt::Refused { .. } | Attempt::RefusedPermanently { .. } => {}
         }
         self.next_retry = self.next_retry.min(next.ends_at());
     }
 
-    /// The current attempt has ended, and the next is due. `refused` is 1 if nothing was appended.
+    /// Ends the current attempt, and makes the next one due. `refused` is 1 if the attempt has appended nothing,
+    /// otherwise 0.
     pub fn set_due(&mut self, number: u64, refused: u32, late: u32) {
         let Some(pending) = self.get(number) else { return };
-        (pending.late, pending.refusals) = (late, 0);
-        pending.refused = (pending.refused + refused).min(pending.attempts);
+        (pending.unanswered_in_a_row, pending.refusals_in_a_row) = (late, 0);
+        pending.refused_attempts = (pending.refused_attempts + refused).min(pending.attempts);
         self.replace(number, Attempt::Due);
     }
 
-    /// The `lost` attempts have ended, and the next ones are due. `late` returns the new [`Pending::late`] of each.
-    pub fn make_due(&mut self, lost: impl Fn(Attempt) -> bool, late: impl Fn(u32) -> u32) {
+    /// Ends each attempt for which `is_lost` is true, and makes the next one due. `late` returns the new
+    /// [`NumberedProposal::unanswered_in_a_row`] of each.
+    pub fn make_due(&mut self, is_lost: impl Fn(Attempt) -> bool, late: impl Fn(u32) -> u32) {
         if mutants::on(Mutant::NeverTryAgain) {
             return;
         }
-        for number in self.numbers_where(lost) {
+        for number in self.numbers_where(is_lost) {
             if let Some(pending) = self.get(number) {
-                let late = late(pending.late);
+                let late = late(pending.unanswered_in_a_row);
                 self.set_due(number, 0, late);
             }
         }
     }
 
-    pub fn find_next_retry(&mut self) {
+    pub fn update_next_retry(&mut self) {
         self.next_retry = self.iter().map(|pending| pending.attempt.ends_at()).min().unwrap_or(u64::MAX);
     }
 }

@@ -11,23 +11,23 @@ fn message(kind: MessageType, term: u64) -> Message {
 }
 
 #[test]
-fn a_peer_that_asks_for_a_snapshot_goes_on_being_sent_entries() {
-    let mut world = World::led_by(1, 3);
+fn a_peer_that_requests_a_snapshot_still_gets_entries() {
+    let mut world = TestCluster::led_by(1, 3);
     let status = world.machine(1).engine.status();
     let mut request = message(MessageType::MsgAppendResponse, status.term);
     request.reject = true;
     request.index = status.last_index + 1;
     request.request_snapshot = status.last_index;
-    assert_eq!(world.machine(1).engine.handle_message(2, request).err(), Some(Refused::Field));
+    assert_eq!(world.machine(1).engine.handle_message(2, request).err(), Some(DropReason::Field));
     world.propose(1, 1, b"x");
     world.settle();
     world.tick(4 * ELECTION_TICKS);
-    assert_eq!(world.agreed(), [b"x"]);
+    assert_eq!(world.agreed_payloads(), [b"x"]);
 }
 
 #[test]
 fn an_answer_to_another_nodes_read_is_refused() {
-    let mut world = World::led_by(2, 3);
+    let mut world = TestCluster::led_by(2, 3);
     let status = world.machine(1).engine.status();
     let context = |node: u64| [node, 1, 1].iter().flat_map(|word| word.to_le_bytes()).collect::<Vec<_>>();
     let answer = |node| Message {
@@ -36,7 +36,7 @@ fn an_answer_to_another_nodes_read_is_refused() {
         ..message(MessageType::MsgReadIndexResp, status.term)
     };
     let engine = &mut world.machine(1).engine;
-    assert_eq!(engine.handle_message(2, answer(3)).err(), Some(Refused::Field));
+    assert_eq!(engine.handle_message(2, answer(3)).err(), Some(DropReason::Field));
     assert_eq!(engine.handle_message(2, answer(1)).err(), None);
     world.settle();
     assert!(world.machine(1).barriers.is_empty(), "there was no call");
@@ -44,7 +44,7 @@ fn an_answer_to_another_nodes_read_is_refused() {
 
 #[test]
 fn an_old_leader_is_sent_the_newer_term_whatever_commit_index_it_claims() {
-    let mut world = World::led_by(2, 3);
+    let mut world = TestCluster::led_by(2, 3);
     let status = world.machine(1).engine.status();
     let mut old = message(MessageType::MsgHeartbeat, status.term - 1);
     old.commit = status.last_index + 1_000;
@@ -59,7 +59,7 @@ fn an_old_leader_is_sent_the_newer_term_whatever_commit_index_it_claims() {
 
 #[test]
 fn a_late_acknowledgement_of_overwritten_entries_is_no_fault() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let term = world.machine(1).engine.status().term;
     // Only the old leader has these entries, and the next leader overwrites them.
     world.isolate(1);
@@ -69,7 +69,7 @@ fn a_late_acknowledgement_of_overwritten_entries_is_no_fault() {
     world.settle();
     let late = world.machine(1).engine.status().last_index;
     for id in 2..=3 {
-        world.machine(id).engine.handle_route_lost(1);
+        world.machine(id).engine.handle_disconnected(1);
     }
     world.elect(2);
     // End node 1's proposals. Otherwise it would send them to the next leader, and its log would grow again.

@@ -6,10 +6,10 @@ use crate::engine::command::{ClientHeader, CommandKind};
 use crate::engine::coordination::{self, ClaimAnswer};
 
 const TTL_NS: u64 = 1_000_000_000;
-/// A tick of [`World::tick`] is 25 ms.
+/// A tick of [`TestCluster::tick`] is 25 ms.
 const TICKS_PER_TTL: usize = 40;
 
-impl World {
+impl TestCluster {
     fn act_on_session(&mut self, host: NodeId, token: Token, action: &SessionAction) -> NodeId {
         let command = Command::of(CommandKind::Client, &action.encode());
         self.machine(host).engine.handle_proposal(token, command, u64::MAX);
@@ -25,7 +25,7 @@ impl World {
     }
 
     fn propose_for(&mut self, host: NodeId, token: Token, client: NodeId, number: u64, payload: &[u8]) {
-        let command = Command::of_client(ClientHeader { client, number, floor: 1 }, CommandKind::Application, payload);
+        let command = Command::for_client(ClientHeader { client, number, floor: 1 }, CommandKind::Application, payload);
         self.machine(host).engine.handle_proposal(token, command, u64::MAX);
         self.settle();
     }
@@ -37,7 +37,7 @@ impl World {
 
 #[test]
 fn s1_a_command_repeated_by_another_host_is_reported_as_applied() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let client = world.open(2);
     assert_ne!(client & CLIENT_BIT, 0);
     world.propose_for(2, 20, client, 1, b"once");
@@ -58,7 +58,7 @@ fn s1_a_command_repeated_by_another_host_is_reported_as_applied() {
 /// Clients that connect to a follower change to the leader at once. They must get a free lock all the same.
 #[test]
 fn a_lock_requested_through_two_nodes_is_held() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let client = world.open(2);
     let acquire = coordination::CoordinationAction::Acquire {
         claim: 1,
@@ -68,7 +68,7 @@ fn a_lock_requested_through_two_nodes_is_held() {
         note: String::new(),
     };
     let command =
-        Command::of_client(ClientHeader { client, number: 1, floor: 1 }, CommandKind::Coordination, &acquire.encode());
+        Command::for_client(ClientHeader { client, number: 1, floor: 1 }, CommandKind::Coordination, &acquire.encode());
     for host in [2, 3] {
         world.machine(host).engine.handle_proposal(20, command.clone(), u64::MAX);
         world.settle();
@@ -79,8 +79,8 @@ fn a_lock_requested_through_two_nodes_is_held() {
 }
 
 #[test]
-fn what_a_session_holds_is_free_when_it_ends_and_what_comes_late_is_refused() {
-    let mut world = World::led_by(1, 3);
+fn an_expired_session_releases_its_locks_and_its_later_commands_are_refused() {
+    let mut world = TestCluster::led_by(1, 3);
     let client = world.open(2);
     let acquire = |claim| coordination::CoordinationAction::Acquire {
         claim,
@@ -89,7 +89,7 @@ fn what_a_session_holds_is_free_when_it_ends_and_what_comes_late_is_refused() {
         ttl_ns: 100 * TTL_NS,
         note: String::new(),
     };
-    let command = Command::of_client(
+    let command = Command::for_client(
         ClientHeader { client, number: 1, floor: 1 },
         CommandKind::Coordination,
         &acquire(5).encode(),
@@ -100,8 +100,8 @@ fn what_a_session_holds_is_free_when_it_ends_and_what_comes_late_is_refused() {
     let own = Command::of(CommandKind::Coordination, &acquire(7).encode());
     world.machine(3).engine.handle_proposal(30, own, u64::MAX);
     world.settle();
-    world.machine(3).engine.handle_claim_watch(31, 7, Until::Holds);
-    world.machine(2).engine.handle_clients_claim_watch(21, client, 5, Until::Gone);
+    world.machine(3).engine.handle_claim_watch(31, 7, WatchUntil::Holds);
+    world.machine(2).engine.handle_client_claim_watch(21, client, 5, WatchUntil::Ended);
     assert_eq!(std::mem::take(&mut world.machine(3).answered), [(30, ClaimAnswer::Waits)]);
     world.tick(TICKS_PER_TTL / 2);
     world.act_on_session(2, 22, &SessionAction::Renew { clients: vec![client] });
@@ -112,7 +112,7 @@ fn what_a_session_holds_is_free_when_it_ends_and_what_comes_late_is_refused() {
         matches!(world.machine(3).answered[..], [(31, ClaimAnswer::Holds(_))]),
         "in an idle cluster, by the leader's entry"
     );
-    assert!(matches!(world.machine(2).answered[..], [(21, ClaimAnswer::Lapsed)]));
+    assert!(matches!(world.machine(2).answered[..], [(21, ClaimAnswer::NotHeld)]));
     world.propose_for(2, 23, client, 2, b"late");
     assert!(matches!(world.machine(2).failed[..], [(23, Failure::Refused { .. })]), "{:?}", world.machine(2).failed);
     assert_eq!(world.machine(2).engine.clients().floor(client), None);
@@ -120,8 +120,8 @@ fn what_a_session_holds_is_free_when_it_ends_and_what_comes_late_is_refused() {
 }
 
 #[test]
-fn a_client_that_leaves_lets_go_at_once() {
-    let mut world = World::led_by(1, 3);
+fn closing_a_session_ends_it_at_once() {
+    let mut world = TestCluster::led_by(1, 3);
     let client = world.open(3);
     assert_eq!(world.machine(1).engine.clients().floor(client), Some(1));
     world.act_on_session(3, 31, &SessionAction::Close { client });
@@ -131,11 +131,11 @@ fn a_client_that_leaves_lets_go_at_once() {
 /// The session of the node that proposed a client's command shows only that the command is in the log, not that it took
 /// effect.
 #[test]
-fn s5_what_a_snapshot_holds_of_a_client_whose_session_has_ended_may_not_be_applied() {
-    let mut world = World::led_by(1, 3);
+fn s5_a_command_in_a_snapshot_has_an_unknown_outcome_if_its_session_has_ended() {
+    let mut world = TestCluster::led_by(1, 3);
     let client = world.open(3);
     world.act_on_session(2, 20, &SessionAction::Close { client });
-    let command = Command::of_client(ClientHeader { client, number: 1, floor: 1 }, CommandKind::Application, b"late");
+    let command = Command::for_client(ClientHeader { client, number: 1, floor: 1 }, CommandKind::Application, b"late");
     world.machine(3).engine.handle_proposal(30, command, u64::MAX);
     world.poll(3);
     let (_, _, forwarded) = world.network.pop_front().unwrap();
@@ -153,7 +153,7 @@ fn s5_what_a_snapshot_holds_of_a_client_whose_session_has_ended_may_not_be_appli
 
 #[test]
 fn c2_sessions_of_clients_travel_in_snapshots() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let client = world.open(2);
     world.propose_for(2, 20, client, 1, b"once");
     world.isolate(3);

@@ -3,14 +3,14 @@
 use super::*;
 use crate::engine::membership::Change;
 
-fn commits(world: &mut World) -> Vec<u64> {
+fn commits(world: &mut TestCluster) -> Vec<u64> {
     let members = world.members.clone();
     members.into_iter().map(|id| world.machine(id).engine.status().commit).collect()
 }
 
 #[test]
 fn the_next_entries_carry_the_commit_index() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let begin = commits(&mut world)[0];
     for token in 1..=3 {
         world.propose(1, token, b"one after the other");
@@ -22,7 +22,7 @@ fn the_next_entries_carry_the_commit_index() {
 
 #[test]
 fn without_new_entries_a_commit_is_broadcast_soon() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let begin = commits(&mut world)[0];
     let earlier = world.now;
     world.propose(1, 1, b"alone");
@@ -40,7 +40,7 @@ fn without_new_entries_a_commit_is_broadcast_soon() {
 
 #[test]
 fn a_commands_origin_gets_its_commit_at_once() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(2, 20, b"forwarded");
     world.propose(1, 10, b"the leader's");
     world.run_until_idle();
@@ -54,7 +54,7 @@ fn a_commands_origin_gets_its_commit_at_once() {
 
 #[test]
 fn neither_a_former_leader_nor_a_sole_node_broadcasts_commits() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"committed and not broadcast");
     world.run_until_idle();
     assert!(world.machine(1).engine.wakes_at_ns() < u64::MAX);
@@ -62,7 +62,7 @@ fn neither_a_former_leader_nor_a_sole_node_broadcasts_commits() {
     world.elect(2);
     world.tick(4 * ELECTION_TICKS);
     assert_eq!(world.machine(1).engine.wakes_at_ns(), u64::MAX);
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     world.propose(1, 1, b"a sole node");
     world.run_until_idle();
     assert!(world.machine(1).resolved.contains_key(&1));
@@ -71,7 +71,7 @@ fn neither_a_former_leader_nor_a_sole_node_broadcasts_commits() {
 
 #[test]
 fn a_follower_that_reads_gets_the_commit_index_at_once() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"written");
     // The reading follower acknowledges the entry only after the heartbeats, so they do not carry its commit.
     world.poll(1);
@@ -104,7 +104,7 @@ fn a_follower_that_reads_gets_the_commit_index_at_once() {
 
 #[test]
 fn a_follower_that_changes_members_is_answered_at_once() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let change = Change::Update { id: 2, identity: 0, address: "there:2".into(), metadata: None };
     world.machine(2).engine.handle_change(20, &[change], false, u64::MAX);
     world.run_until_idle();
@@ -113,7 +113,7 @@ fn a_follower_that_changes_members_is_answered_at_once() {
 
 #[test]
 fn a_new_leaders_first_commit_is_broadcast_at_once() {
-    let mut world = World::led_by(3, 3);
+    let mut world = TestCluster::led_by(3, 3);
     world.machine(3).engine.raw.transfer_leader(1);
     world.run_until_idle();
     let begins = world.machine(1).leadership.leading_from.unwrap();

@@ -1,15 +1,15 @@
-//! Rules C1 and C5: what the application is handed, and when its calls end.
+//! Rules C1 and C5: which entries the application gets, and when its calls end.
 
 use super::*;
 
-fn range(world: &mut World, id: NodeId, after: u64) -> (Vec<u64>, u64) {
+fn read_applied_indexes(world: &mut TestCluster, id: NodeId, after: u64) -> (Vec<u64>, u64) {
     let (entries, through) = world.machine(id).engine.read_applied(after, u64::MAX).unwrap().unwrap();
     (entries.iter().map(|applied| applied.index).collect(), through)
 }
 
 #[test]
 fn c5_a_range_never_shows_what_the_application_has_not_applied() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"seen");
     world.settle();
     let seen = world.machine(1).resolved[&1];
@@ -17,16 +17,16 @@ fn c5_a_range_never_shows_what_the_application_has_not_applied() {
     world.propose(1, 2, b"committed, and on its way");
     world.settle();
     assert!(world.machine(1).engine.status().applied > seen);
-    assert_eq!(range(&mut world, 1, 0), (vec![seen], seen));
-    assert_eq!(range(&mut world, 1, seen), (vec![], seen));
+    assert_eq!(read_applied_indexes(&mut world, 1, 0), (vec![seen], seen));
+    assert_eq!(read_applied_indexes(&mut world, 1, seen), (vec![], seen));
     world.machine(1).application_stalled = false;
     world.settle();
-    assert_eq!(range(&mut world, 1, 0), (vec![seen, seen + 1], seen + 1));
+    assert_eq!(read_applied_indexes(&mut world, 1, 0), (vec![seen, seen + 1], seen + 1));
 }
 
 #[test]
 fn c1_a_call_whose_index_the_application_has_reached_does_not_time_out() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.machine(1).application_stalled = true;
     let deadline_ns = world.now.boottime_ns + 10;
     world.propose(1, 1, b"before the barrier");
@@ -50,14 +50,14 @@ fn c1_a_call_whose_index_the_application_has_reached_does_not_time_out() {
 }
 
 #[test]
-fn c5_a_range_behind_the_applications_cursor_is_empty_though_the_log_goes_on() {
-    let mut world = World::led_by(1, 3);
+fn c5_a_range_after_the_applications_applied_index_is_empty_though_the_log_is_longer() {
+    let mut world = TestCluster::led_by(1, 3);
     for token in 0..10 {
         world.propose(1, token, b"x");
     }
     world.settle();
     world.restart(1);
-    // The application begins anew, too.
+    // The application restarts from the beginning of the log, too.
     world.machine(1).engine.handle_application_applied(BOOTSTRAP.0);
-    assert_eq!(range(&mut world, 1, 5), (vec![], 5));
+    assert_eq!(read_applied_indexes(&mut world, 1, 5), (vec![], 5));
 }

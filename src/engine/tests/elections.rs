@@ -8,7 +8,7 @@ const ELECTION_TIMEOUT_MS: u64 = ELECTION_TICKS as u64 * TICK_NS / 1_000_000;
 
 #[test]
 fn a_node_that_comes_back_from_a_partition_does_not_raise_the_term() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let term = world.machine(1).engine.status().term;
     world.isolate(3);
     world.tick(10 * ELECTION_TICKS);
@@ -22,8 +22,8 @@ fn a_node_that_comes_back_from_a_partition_does_not_raise_the_term() {
 }
 
 #[test]
-fn only_the_first_leader_is_elected_in_a_hurry() {
-    let mut world = World::new(3);
+fn only_the_first_leader_is_elected_without_an_election_timeout() {
+    let mut world = TestCluster::new(3);
     world.tick(2);
     assert_eq!(world.machine(1).leadership.leader, Some(1));
     world.isolate(1);
@@ -37,11 +37,11 @@ fn only_the_first_leader_is_elected_in_a_hurry() {
     }
 }
 
-/// Milliseconds until another node than `gone` leads. No clock ticks meanwhile.
-fn succeeded_after_ms(world: &mut World, gone: NodeId) -> u64 {
+/// Milliseconds until another node than `old_leader` leads. No clock ticks meanwhile.
+fn ms_until_new_leader(world: &mut TestCluster, old_leader: NodeId) -> u64 {
     for ms in 0..10 * ELECTION_TIMEOUT_MS {
         world.settle();
-        if world.machines.iter().any(|(id, machine)| *id != gone && machine.leadership.leading_from.is_some()) {
+        if world.machines.iter().any(|(id, machine)| *id != old_leader && machine.leadership.leading_from.is_some()) {
             return ms;
         }
         world.now.boottime_ns += 1_000_000;
@@ -52,41 +52,41 @@ fn succeeded_after_ms(world: &mut World, gone: NodeId) -> u64 {
 #[test]
 fn a_leader_whose_process_has_ended_is_replaced_without_an_election_timeout() {
     for nodes in [3, 5] {
-        let mut world = World::led_by(1, nodes);
+        let mut world = TestCluster::led_by(1, nodes);
         let (term, vote) = (world.machine(2).engine.raw.raft.term, world.machine(2).engine.raw.raft.vote);
         world.isolate(1);
         world.propose(2, 7, b"on its way");
         world.poll(2);
         for id in 2..=nodes {
             let engine = &mut world.machine(id).engine;
-            engine.handle_route_lost(1);
-            assert!(!engine.handle_ended(if id == 2 { 3 } else { 2 }), "that one does not lead");
-            assert!(engine.handle_ended(1));
+            engine.handle_disconnected(1);
+            assert!(!engine.handle_peer_process_ended(if id == 2 { 3 } else { 2 }), "that one does not lead");
+            assert!(engine.handle_peer_process_ended(1));
         }
         assert_eq!((world.machine(2).engine.raw.raft.term, world.machine(2).engine.raw.raft.vote), (term, vote));
-        let took_ms = succeeded_after_ms(&mut world, 1);
+        let took_ms = ms_until_new_leader(&mut world, 1);
         assert!(took_ms < ELECTION_TIMEOUT_MS, "{took_ms} ms with {nodes} nodes");
         world.settle();
         assert!(world.machine(2).resolved.contains_key(&7), "what was under way goes on by itself");
     }
 }
 
-/// The process of node 1, the leader, ends. Each message takes `travel_ms`, and each follower detects the end after a
-/// random time of up to `notice_ms`. Returns the milliseconds until there is another leader, and how many terms that
+/// The process of node 1, the leader, ends. Each message takes `latency_ms`, and each follower detects the end after a
+/// random time of up to `detection_ms`. Returns the milliseconds until there is another leader, and how many terms that
 /// took.
-fn succession(world: &mut World, travel_ms: u64, notice_ms: u64, rng: &mut fastrand::Rng) -> (u64, u64) {
+fn run_failover(world: &mut TestCluster, latency_ms: u64, detection_ms: u64, rng: &mut fastrand::Rng) -> (u64, u64) {
     let term = world.machine(2).engine.status().term;
     world.isolate(1);
     let mut followers = world.machines.keys().copied().filter(|id| *id != 1).collect::<Vec<_>>();
-    let notices = followers.iter().map(|id| (*id, rng.u64(0..=notice_ms))).collect::<Vec<_>>();
-    let mut travelling = VecDeque::new();
+    let detections = followers.iter().map(|id| (*id, rng.u64(0..=detection_ms))).collect::<Vec<_>>();
+    let mut in_flight = VecDeque::new();
     for ms in 0..ELECTION_TIMEOUT_MS {
-        for (id, _) in notices.iter().filter(|(_, at)| *at == ms) {
-            world.machine(*id).engine.handle_route_lost(1);
-            assert!(world.machine(*id).engine.handle_ended(1));
+        for (id, _) in detections.iter().filter(|(_, at)| *at == ms) {
+            world.machine(*id).engine.handle_disconnected(1);
+            assert!(world.machine(*id).engine.handle_peer_process_ended(1));
         }
-        while travelling.front().is_some_and(|(due, _)| *due <= ms) {
-            let (_, (from, to, packet)) = travelling.pop_front().unwrap();
+        while in_flight.front().is_some_and(|(due, _)| *due <= ms) {
+            let (_, (from, to, packet)) = in_flight.pop_front().unwrap();
             world.deliver(from, to, packet);
         }
         rng.shuffle(&mut followers);
@@ -98,7 +98,7 @@ fn succession(world: &mut World, travel_ms: u64, notice_ms: u64, rng: &mut fastr
                 return (ms, world.machine(leader).engine.status().term - term);
             }
         }
-        travelling.extend(world.network.drain(..).map(|packet| (ms + travel_ms, packet)));
+        in_flight.extend(world.network.drain(..).map(|packet| (ms + latency_ms, packet)));
         world.now.boottime_ns += 1_000_000;
     }
     panic!("no follower leads: {:?}", world.machine(2).engine.status());
@@ -109,30 +109,33 @@ fn followers_of_an_ended_leader_do_not_split_the_votes() {
     let mut rng = fastrand::Rng::with_seed(7);
     for nodes in [3, 5] {
         for _ in 0..50 {
-            let mut world = World::led_by(1, nodes);
-            let (travel_ms, notice_ms) = (rng.u64(0..5), rng.u64(0..5));
-            let (took_ms, terms) = succession(&mut world, travel_ms, notice_ms, &mut rng);
-            assert_eq!(terms, 1, "{travel_ms} ms for a message, {notice_ms} ms until all have noticed");
+            let mut world = TestCluster::led_by(1, nodes);
+            let (latency_ms, detection_ms) = (rng.u64(0..5), rng.u64(0..5));
+            let (took_ms, terms) = run_failover(&mut world, latency_ms, detection_ms, &mut rng);
+            assert_eq!(terms, 1, "{latency_ms} ms for a message, {detection_ms} ms until all have noticed");
             // Four messages, each of which is handled a millisecond after it has arrived.
-            assert!(took_ms <= notice_ms + 4 * (travel_ms + 1), "{took_ms} ms with {travel_ms} and {notice_ms}");
+            assert!(
+                took_ms <= detection_ms + 4 * (latency_ms + 1),
+                "{took_ms} ms with {latency_ms} and {detection_ms}"
+            );
         }
     }
 }
 
 #[test]
 fn the_follower_with_the_longest_log_does_not_wait_for_its_turn() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.cut.insert((1, 2));
     world.propose(1, 7, b"reaches node 3 only");
     world.run_until_idle();
-    let (took_ms, terms) = succession(&mut world, 1, 0, &mut fastrand::Rng::with_seed(7));
+    let (took_ms, terms) = run_failover(&mut world, 1, 0, &mut fastrand::Rng::with_seed(7));
     assert_eq!((world.machine(3).leadership.leader, terms), (Some(3), 1));
     assert!(took_ms < 10, "{took_ms}");
 }
 
 /// Lets almost an election timeout pass, in which followers of an ended leader would campaign. Returns all roles that
 /// the nodes had.
-fn pass_time(world: &mut World) -> BTreeSet<&'static str> {
+fn pass_time(world: &mut TestCluster) -> BTreeSet<&'static str> {
     let mut roles = BTreeSet::new();
     for ms in 1..ELECTION_TIMEOUT_MS {
         world.now.boottime_ns += 1_000_000;
@@ -147,9 +150,9 @@ fn pass_time(world: &mut World) -> BTreeSet<&'static str> {
 
 #[test]
 fn a_follower_wrong_about_its_leaders_end_does_not_depose_it() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let term = world.machine(1).engine.status().term;
-    assert!(world.machine(3).engine.handle_ended(1));
+    assert!(world.machine(3).engine.handle_peer_process_ended(1));
     assert!(pass_time(&mut world).contains("pre-candidate"), "it has asked for votes");
     for id in 1..=3 {
         let status = world.machine(id).engine.status();
@@ -159,10 +162,10 @@ fn a_follower_wrong_about_its_leaders_end_does_not_depose_it() {
 
 #[test]
 fn a_leader_whose_connections_have_broken_is_not_forgotten() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.isolate(1);
     for id in 2..=3 {
-        world.machine(id).engine.handle_route_lost(1);
+        world.machine(id).engine.handle_disconnected(1);
     }
     let roles = pass_time(&mut world);
     assert!(!roles.contains("pre-candidate"), "{roles:?}");
@@ -172,8 +175,8 @@ fn a_leader_whose_connections_have_broken_is_not_forgotten() {
 }
 
 #[test]
-fn ticks_that_may_be_slept_through_do_nothing_but_count() {
-    let mut world = World::led_by(1, 3);
+fn idle_ticks_have_no_effects() {
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(4);
     let now = world.now;
     for id in 1..=3 {
@@ -198,7 +201,7 @@ fn ticks_that_may_be_slept_through_do_nothing_but_count() {
 
 #[test]
 fn a_node_that_may_not_vote_does_not_campaign() {
-    let mut world = World::new(3);
+    let mut world = TestCluster::new(3);
     let demotion = ConfChange { change_type: ConfChangeType::AddLearnerNode as i32, node_id: 1, ..Default::default() };
     let engine = &mut world.machine(1).engine;
     engine.raw.apply_conf_change(&demotion).unwrap();

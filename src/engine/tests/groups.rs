@@ -1,5 +1,5 @@
-//! What the first group's engine does for all others (rule G2), when it reports their changes (rule G5), and how a
-//! group rests (rule G3).
+//! How the first group's engine removes a member that is in other groups (rule G2), when it reports changed groups
+//! (rule G5), and how a group rests (rule G3).
 
 use raft::eraftpb::ConfState;
 
@@ -9,25 +9,25 @@ use super::membership::Change;
 use super::*;
 
 /// Lets this leader try to rest for a few ticks.
-fn rests(world: &mut World, leader: NodeId) -> bool {
-    (0..5).any(|_| world.machine(leader).engine.rest_as_leader())
+fn try_rest(world: &mut TestCluster, leader: NodeId) -> bool {
+    (0..5).any(|_| world.machine(leader).engine.try_rest_as_leader())
 }
 
 /// Lets node 1 change the table. Returns the index of that entry.
-fn change_table(world: &mut World, action: &TableAction) -> u64 {
+fn change_table(world: &mut TestCluster, action: &TableAction) -> u64 {
     let token = 10_000 + world.machine(1).engine.applied();
     world.machine(1).engine.handle_proposal(token, Command::of(CommandKind::Group, &action.encode()), u64::MAX);
     world.settle();
     world.machine(1).engine.applied()
 }
 
-fn create(world: &mut World, name: &str) -> GroupId {
+fn create(world: &mut TestCluster, name: &str) -> GroupId {
     change_table(world, &TableAction::Create { kind: "rooms".into(), name: name.into(), replicas: 0 })
 }
 
 #[test]
 fn g5_the_commit_of_a_removal_is_written_before_the_group_is_deleted() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let group = create(&mut world, "lobby");
     let removal = change_table(&mut world, &TableAction::Remove { group });
     for id in 1..=3 {
@@ -37,7 +37,7 @@ fn g5_the_commit_of_a_removal_is_written_before_the_group_is_deleted() {
 
 #[test]
 fn g5_a_snapshot_is_written_before_a_group_that_it_lacks_is_deleted() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let group = create(&mut world, "lobby");
     world.isolate(3);
     let removal = change_table(&mut world, &TableAction::Remove { group });
@@ -53,7 +53,7 @@ fn g5_a_snapshot_is_written_before_a_group_that_it_lacks_is_deleted() {
 
 #[test]
 fn g5_all_groups_are_reported_when_the_replay_ends() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     let (removed, kept) = (create(&mut world, "lobby"), create(&mut world, "attic"));
     // More than the engine applies in one poll.
     (0..4).for_each(|token| world.propose(1, token, &vec![0; 400 << 10]));
@@ -72,7 +72,7 @@ fn g5_all_groups_are_reported_when_the_replay_ends() {
 
 #[test]
 fn members_are_durable_once_the_commit_of_their_change_is() {
-    let mut world = World::led_by(1, 2);
+    let mut world = TestCluster::led_by(1, 2);
     world.machine(1).engine.handle_change(10, &[Change::Withdraw(2)], false, u64::MAX);
     let alone = ConfState { voters: vec![1], ..Default::default() };
     for round in 0.. {
@@ -97,19 +97,19 @@ fn members_are_durable_once_the_commit_of_their_change_is() {
 
 #[test]
 fn g4_a_command_of_a_replica_that_returns_is_sent_again() {
-    let mut world = World::led_by(1, 3);
-    world.changed(1, 10, &[Change::Withdraw(3)]);
+    let mut world = TestCluster::led_by(1, 3);
+    world.change_and_wait(1, 10, &[Change::Withdraw(3)]);
     world.propose(3, 30, b"early");
     world.settle();
     let member = world.machine(1).engine.membership().members[&3].clone();
-    world.changed(1, 11, &[Change::AddLearner { id: 3, member }]);
+    world.change_and_wait(1, 11, &[Change::AddLearner { id: 3, member }]);
     world.tick(3);
     assert!(world.machine(3).resolved.contains_key(&30));
 }
 
 #[test]
 fn g2_a_member_is_removed_once_it_has_left_all_other_groups() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let create = TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 };
     world.machine(2).engine.handle_proposal(10, Command::of(CommandKind::Group, &create.encode()), u64::MAX);
     world.settle();
@@ -131,10 +131,10 @@ fn g2_a_member_is_removed_once_it_has_left_all_other_groups() {
 
 #[test]
 fn g3_followers_rest_with_their_leader_and_wake_it() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(2, 10, b"x");
     world.tick(3);
-    assert!(rests(&mut world, 1));
+    assert!(try_rest(&mut world, 1));
     world.settle();
     assert!([2, 3].iter().all(|id| world.machine(*id).engine.may_rest()));
     assert!(!world.machine(1).engine.may_rest(), "a leader rests by itself");
@@ -143,27 +143,27 @@ fn g3_followers_rest_with_their_leader_and_wake_it() {
     world.poll(3);
     let sent = world.network.pop_front();
     let Some((3, 1, Packet::Raft(message))) = sent else { panic!("the leader sleeps on: {sent:?}") };
-    assert!(!lets_rest(&message, true));
+    assert!(!lets_leader_rest(&message, true));
     assert!(!world.machine(3).engine.may_rest());
 }
 
 #[test]
-fn g3_a_leader_that_rests_keeps_no_room_for_its_highest_load() {
-    let mut world = World::led_by(1, 3);
+fn g3_a_leader_frees_its_buffers_when_it_rests() {
+    let mut world = TestCluster::led_by(1, 3);
     (0..1000).for_each(|token| world.propose(1, token, b"x"));
     world.tick(3);
-    let room = |world: &mut World| world.machine(1).engine.raw.raft.raft_log.unstable.entries.capacity();
-    assert!(room(&mut world) > 0);
-    assert!(rests(&mut world, 1));
-    assert_eq!(room(&mut world), 0);
+    let capacity_of = |world: &mut TestCluster| world.machine(1).engine.raw.raft.raft_log.unstable.entries.capacity();
+    assert!(capacity_of(&mut world) > 0);
+    assert!(try_rest(&mut world, 1));
+    assert_eq!(capacity_of(&mut world), 0);
     world.propose(1, 1000, b"x");
     world.tick(3);
-    assert_eq!(world.agreed().len(), 1001);
+    assert_eq!(world.agreed_payloads().len(), 1001);
 }
 
 #[test]
 fn g3_answers_to_earlier_heartbeats_do_not_wake_the_leader() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(2, 10, b"x");
     world.tick(3);
     while world.network.is_empty() {
@@ -172,25 +172,25 @@ fn g3_answers_to_earlier_heartbeats_do_not_wake_the_leader() {
     }
     // The leader begins to rest while these heartbeats are on their way, and others are due.
     (0..2).for_each(|_| world.machine(1).engine.handle_tick());
-    assert!(rests(&mut world, 1));
+    assert!(try_rest(&mut world, 1));
     world.poll(1);
     for (from, to, packet) in std::mem::take(&mut world.network) {
         world.deliver(from, to, packet);
     }
     [2, 3].iter().for_each(|id| world.poll(*id));
-    let lets_rest = |packet: &Packet| matches!(packet, Packet::Raft(message) if lets_rest(message, true));
+    let lets_rest = |packet: &Packet| matches!(packet, Packet::Raft(message) if lets_leader_rest(message, true));
     assert_eq!(world.network.iter().map(|(.., packet)| lets_rest(packet)).collect::<Vec<_>>(), [true; 4]);
     assert!([2, 3].iter().all(|id| world.machine(*id).engine.may_rest()));
 }
 
 #[test]
 fn g3_a_leader_stays_awake_while_a_member_lacks_entries() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.isolate(3);
     world.propose(1, 10, b"x");
     world.tick(3);
-    assert!(!rests(&mut world, 1));
+    assert!(!try_rest(&mut world, 1));
     world.heal();
     world.tick(3);
-    assert!(rests(&mut world, 1));
+    assert!(try_rest(&mut world, 1));
 }

@@ -4,17 +4,17 @@ use super::*;
 
 #[test]
 fn a_new_cluster_elects_its_first_leader_within_an_election_timeout() {
-    let mut world = World::new(3);
+    let mut world = TestCluster::new(3);
     world.tick(ELECTION_TICKS);
     assert_eq!(world.machine(1).leadership.leader, Some(1));
-    let mut alone = World::new(1);
+    let mut alone = TestCluster::new(1);
     alone.tick(2);
     assert!(alone.machine(1).leadership.leading_from.is_some());
 }
 
 #[test]
 fn leading_begins_behind_the_first_entry_of_the_term() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let leadership = world.machine(1).leadership;
     assert_eq!(leadership.leading_from, Some(world.machine(1).engine.status().last_index));
     assert_eq!(world.machine(2).leadership, Leadership { leading_from: None, ..leadership });
@@ -22,7 +22,7 @@ fn leading_begins_behind_the_first_entry_of_the_term() {
 
 #[test]
 fn a_leader_without_a_quorum_steps_down() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.isolate(1);
     world.tick(2 * ELECTION_TICKS);
     assert_eq!(world.machine(1).leadership.leader, None);
@@ -30,7 +30,7 @@ fn a_leader_without_a_quorum_steps_down() {
 
 #[test]
 fn replicated_time_goes_on_from_the_last_entry_in_the_new_leaders_log() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"a");
     world.settle();
     world.now.boottime_ns += 5_000_000_000;
@@ -51,7 +51,7 @@ fn replicated_time_goes_on_from_the_last_entry_in_the_new_leaders_log() {
 
 #[test]
 fn replicated_time_survives_a_restart_of_all_nodes() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"a");
     world.settle();
     world.now.boottime_ns += 5_000_000_000;
@@ -65,13 +65,13 @@ fn replicated_time_survives_a_restart_of_all_nodes() {
     world.propose(2, 1, b"c");
     world.settle();
     world.tick(4);
-    world.agreed();
+    world.agreed_payloads();
     assert_eq!(world.machine(2).applied.last().map(|(_, _, stamp)| *stamp), Some(5_000_000_000));
 }
 
 #[test]
 fn replicated_time_passes_while_a_leader_has_nothing_to_append() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(1);
     world.now.boottime_ns += 3_600_000_000_000;
     world.propose(1, 1, b"after an hour");

@@ -8,10 +8,10 @@ use crate::engine::snapshot::Meta;
 use crate::engine::Origin;
 
 const TTL_NS: u64 = 1_000_000_000;
-/// A tick of [`World::tick`] is 25 ms.
+/// A tick of [`TestCluster::tick`] is 25 ms.
 const TICKS_PER_TTL: usize = 40;
 
-impl World {
+impl TestCluster {
     fn act(&mut self, id: NodeId, token: Token, action: &CoordinationAction) {
         let command = Command::of(CommandKind::Coordination, &action.encode());
         self.machine(id).engine.handle_proposal(token, command, u64::MAX);
@@ -32,14 +32,14 @@ impl World {
     }
 
     /// Number of entries that only advance replicated time.
-    fn times(&mut self, id: NodeId) -> usize {
+    fn count_time_entries(&mut self, id: NodeId) -> usize {
         let machine = self.machine(id);
         let entries = machine.disk.reader.entries(FIRST_GROUP, 2, machine.state.last_index + 1, u64::MAX);
         entries.unwrap().iter().filter(|entry| CommandKind::of(&entry.data) == Some(CommandKind::Note)).count()
     }
 }
 
-fn token(answers: &[(Token, ClaimAnswer)]) -> u64 {
+fn expect_granted(answers: &[(Token, ClaimAnswer)]) -> u64 {
     match answers {
         [(_, ClaimAnswer::Holds(token))] => *token,
         other => panic!("{other:?}"),
@@ -48,26 +48,26 @@ fn token(answers: &[(Token, ClaimAnswer)]) -> u64 {
 
 #[test]
 fn a_waiter_is_notified_as_soon_as_the_lock_is_released_elsewhere() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.acquire(2, 20);
-    let first = token(&world.answers(2));
+    let first = expect_granted(&world.answers(2));
     world.acquire(3, 30);
     assert_eq!(world.answers(3), [(30, ClaimAnswer::Waits)]);
-    world.machine(3).engine.handle_claim_watch(31, 30, Until::Holds);
+    world.machine(3).engine.handle_claim_watch(31, 30, WatchUntil::Holds);
     world.settle();
     assert_eq!(world.answers(3), []);
     world.act(2, 21, &CoordinationAction::Release { claim: 20 });
     assert_eq!(world.answers(2), [(21, ClaimAnswer::Done)]);
-    assert!(token(&world.answers(3)) > first);
-    world.machine(3).engine.handle_claim_watch(32, 30, Until::Holds);
+    assert!(expect_granted(&world.answers(3)) > first);
+    world.machine(3).engine.handle_claim_watch(32, 30, WatchUntil::Holds);
     world.settle();
-    assert!(token(&world.answers(3)) > first, "a late watch is answered at once");
+    assert!(expect_granted(&world.answers(3)) > first, "a late watch is answered at once");
 }
 
 #[test]
 fn observers_get_the_present_holders() {
-    let mut world = World::led_by(1, 3);
-    let watch = |world: &mut World, token, seen| {
+    let mut world = TestCluster::led_by(1, 3);
+    let watch = |world: &mut TestCluster, token, seen| {
         world.machine(3).engine.handle_holders_watch(token, "lock".into(), seen);
         world.settle();
         world.answers(3)
@@ -85,34 +85,34 @@ fn observers_get_the_present_holders() {
 
 #[test]
 fn l1_the_lock_of_a_silent_node_lapses_in_an_idle_cluster_by_one_entry() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.acquire(2, 20);
     world.acquire(3, 30);
-    world.machine(3).engine.handle_claim_watch(31, 30, Until::Holds);
+    world.machine(3).engine.handle_claim_watch(31, 30, WatchUntil::Holds);
     world.isolate(2);
     world.answers(3);
     world.tick(TICKS_PER_TTL / 2);
     world.act(3, 32, &CoordinationAction::Renew);
     world.tick(TICKS_PER_TTL / 2 - 1);
     assert_eq!(world.answers(3), [(32, ClaimAnswer::Done)], "not before its time");
-    assert_eq!(world.times(1), 0);
+    assert_eq!(world.count_time_entries(1), 0);
     world.tick(2);
-    token(&world.answers(3));
+    expect_granted(&world.answers(3));
     world.tick(TICKS_PER_TTL / 4);
-    assert_eq!(world.times(1), 1, "one entry is enough");
+    assert_eq!(world.count_time_entries(1), 1, "one entry is enough");
     assert!(world.machine(1).applied.is_empty(), "it is none of the application's");
 }
 
 #[test]
 fn l1_a_lock_lapses_also_under_the_next_leader_and_no_sooner() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.acquire(1, 10);
     world.acquire(3, 30);
-    world.machine(3).engine.handle_claim_watch(31, 30, Until::Holds);
+    world.machine(3).engine.handle_claim_watch(31, 30, WatchUntil::Holds);
     world.answers(3);
     world.isolate(1);
     for id in [2, 3] {
-        world.machine(id).engine.handle_route_lost(1);
+        world.machine(id).engine.handle_disconnected(1);
     }
     world.tick(TICKS_PER_TTL / 2);
     world.elect(2);
@@ -120,12 +120,12 @@ fn l1_a_lock_lapses_also_under_the_next_leader_and_no_sooner() {
     world.tick(TICKS_PER_TTL / 2);
     assert_eq!(world.answers(3), [(32, ClaimAnswer::Done)], "time without a leader does not count");
     world.tick(TICKS_PER_TTL);
-    token(&world.answers(3));
+    expect_granted(&world.answers(3));
 }
 
 #[test]
-fn l1_an_entry_that_was_cut_off_takes_no_time_along() {
-    let mut world = World::led_by(1, 3);
+fn l1_an_overwritten_entry_does_not_advance_replicated_time() {
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"before");
     world.settle();
     world.tick(8 * TICKS_PER_TTL);
@@ -133,7 +133,7 @@ fn l1_an_entry_that_was_cut_off_takes_no_time_along() {
     world.propose(1, 2, b"no other node has it, or its stamp");
     world.settle();
     for id in [2, 3] {
-        world.machine(id).engine.handle_route_lost(1);
+        world.machine(id).engine.handle_disconnected(1);
     }
     world.elect(2);
     world.acquire(3, 30);
@@ -147,44 +147,44 @@ fn l1_an_entry_that_was_cut_off_takes_no_time_along() {
     assert_eq!(world.machine(1).leadership.leader, Some(1));
     assert!(stamps[stamps.len() - 1] - stamps[0] < TTL_NS, "{stamps:?}");
     world.answers(3);
-    world.machine(3).engine.handle_claim_watch(31, 30, Until::Gone);
+    world.machine(3).engine.handle_claim_watch(31, 30, WatchUntil::Ended);
     world.settle();
     assert_eq!(world.answers(3), [], "its lease has not run out");
 }
 
 #[test]
 fn l1_a_holder_is_notified_of_a_lapsed_lock() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.acquire(2, 20);
-    world.machine(2).engine.handle_claim_watch(21, 20, Until::Gone);
+    world.machine(2).engine.handle_claim_watch(21, 20, WatchUntil::Ended);
     world.settle();
-    token(&world.answers(2));
+    expect_granted(&world.answers(2));
     world.tick(TICKS_PER_TTL + 1);
-    assert_eq!(world.answers(2), [(21, ClaimAnswer::Lapsed)]);
-    world.machine(2).engine.handle_claim_watch(22, 20, Until::Gone);
+    assert_eq!(world.answers(2), [(21, ClaimAnswer::NotHeld)]);
+    world.machine(2).engine.handle_claim_watch(22, 20, WatchUntil::Ended);
     world.settle();
-    assert_eq!(world.answers(2), [(22, ClaimAnswer::Lapsed)], "a late watch is answered at once");
+    assert_eq!(world.answers(2), [(22, ClaimAnswer::NotHeld)], "a late watch is answered at once");
 }
 
 #[test]
-fn an_application_that_does_not_move_its_alarm_holds_up_no_lapse() {
-    let mut world = World::led_by(1, 3);
+fn a_stale_alarm_does_not_delay_the_expiry_of_a_claim() {
+    let mut world = TestCluster::led_by(1, 3);
     for id in 1..=3 {
         world.machine(id).engine.handle_alarm(TTL_NS / 10);
     }
     world.acquire(2, 20);
-    world.machine(2).engine.handle_claim_watch(21, 20, Until::Gone);
+    world.machine(2).engine.handle_claim_watch(21, 20, WatchUntil::Ended);
     world.tick(TICKS_PER_TTL + 1);
-    assert_eq!(world.answers(2).last(), Some(&(21, ClaimAnswer::Lapsed)));
+    assert_eq!(world.answers(2).last(), Some(&(21, ClaimAnswer::NotHeld)));
 }
 
 #[test]
 fn c2_claims_travel_in_snapshots_and_waiters_are_notified() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.acquire(1, 10);
     world.acquire(3, 30);
     world.answers(3);
-    world.machine(3).engine.handle_claim_watch(31, 30, Until::Holds);
+    world.machine(3).engine.handle_claim_watch(31, 30, WatchUntil::Holds);
     world.isolate(3);
     world.act(1, 11, &CoordinationAction::Release { claim: 10 });
     world.machine(1).engine.handle_snapshot_call(12, u64::MAX);
@@ -192,12 +192,12 @@ fn c2_claims_travel_in_snapshots_and_waiters_are_notified() {
     world.heal();
     world.tick(20);
     assert!(!world.machine(3).restored.is_empty(), "it was sent a snapshot");
-    token(&world.answers(3));
+    expect_granted(&world.answers(3));
 }
 
 #[test]
 fn s5_a_lock_that_is_known_from_a_snapshot_only_is_had() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let acquire = CoordinationAction::Acquire {
         claim: 30,
         name: "lock".into(),
@@ -217,13 +217,13 @@ fn s5_a_lock_that_is_known_from_a_snapshot_only_is_had() {
     world.heal();
     world.tick(2 * ELECTION_TICKS);
     assert!(!world.machine(3).restored.is_empty(), "it was sent a snapshot");
-    token(&world.answers(3));
+    expect_granted(&world.answers(3));
     assert_eq!(world.machine(3).failed, []);
 }
 
 #[test]
-fn timers_that_no_node_uses_leave_the_snapshots_of_an_idle_cluster() {
-    let mut world = World::led_by(1, 3);
+fn unused_timers_disappear_from_the_snapshots_of_an_idle_cluster() {
+    let mut world = TestCluster::led_by(1, 3);
     let keep_ns = TTL_NS;
     for claim in 1..=300 {
         let name = format!("every:tenant-{claim}");
@@ -232,7 +232,7 @@ fn timers_that_no_node_uses_leave_the_snapshots_of_an_idle_cluster() {
         let tick = CoordinationAction::Tick { claim, at_ns: 1, is_replicated: true, is_done: false, keep_ns };
         [acquire, tick, CoordinationAction::Release { claim }].iter().for_each(|action| world.act(2, claim, action));
     }
-    let snapshot = |world: &mut World, id| {
+    let snapshot = |world: &mut TestCluster, id| {
         world.machine(id).engine.handle_snapshot_call(1000, u64::MAX);
         world.settle();
         let (meta, _) = world.machine(id).files.last_key_value().map(|(_, file)| file.clone()).unwrap();
@@ -250,8 +250,8 @@ fn timers_that_no_node_uses_leave_the_snapshots_of_an_idle_cluster() {
 }
 
 #[test]
-fn an_alarm_of_the_application_lets_time_come_to_it_once() {
-    let mut world = World::led_by(1, 3);
+fn an_alarm_of_the_application_causes_one_time_entry() {
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"x");
     world.settle();
     let stamp = world.machine(1).applied[0].2;
@@ -259,19 +259,19 @@ fn an_alarm_of_the_application_lets_time_come_to_it_once() {
         world.machine(id).engine.handle_alarm(stamp + TTL_NS);
     }
     world.tick(TICKS_PER_TTL - 1);
-    assert_eq!(world.times(2), 0);
+    assert_eq!(world.count_time_entries(2), 0);
     world.tick(TICKS_PER_TTL);
-    assert_eq!(world.times(2), 1);
+    assert_eq!(world.count_time_entries(2), 1);
     for id in 1..=3 {
         world.machine(id).engine.handle_alarm(stamp + TTL_NS + 1);
     }
     world.tick(TICKS_PER_TTL);
-    assert_eq!(world.times(2), 2, "one that is overdue when it is set");
+    assert_eq!(world.count_time_entries(2), 2, "one that is overdue when it is set");
 }
 
 #[test]
 fn calls_of_objects_stop_a_node_that_has_none() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     world.machine(1).engine.handle_proposal(1, Command::of(CommandKind::Object, b"x"), u64::MAX);
     let now = world.now;
     world.poll(1);
@@ -282,29 +282,29 @@ fn calls_of_objects_stop_a_node_that_has_none() {
 
 #[test]
 fn a_waiter_for_a_lock_does_not_keep_a_node_from_closing() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.acquire(2, 20);
     world.acquire(3, 30);
-    world.machine(3).engine.handle_claim_watch(31, 30, Until::Holds);
+    world.machine(3).engine.handle_claim_watch(31, 30, WatchUntil::Holds);
     world.settle();
     assert!(!world.machine(3).engine.has_pending_calls());
     let failed = world.machine(3).engine.close();
     assert!(matches!(failed[..], [Effect::Ended(31, CallEnd::Failed(Failure::Closed))]), "{failed:?}");
 }
 
-/// The start of node `id` that has claims.
-fn start_of(world: &mut World, id: NodeId) -> Origin {
+/// The boot of node `id` that owns its current claims.
+fn start_of(world: &mut TestCluster, id: NodeId) -> Origin {
     let boot = world.machine(id).engine.coordination().boot_of(id).unwrap();
     Origin { id, boot, nonce: settings(id, boot, &[]).nonce }
 }
 
 #[test]
 fn l3_the_next_leader_ends_the_claims_of_an_exited_leader_with_one_entry() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.acquire(1, 10);
     world.acquire(3, 30);
     assert_eq!(world.answers(3), [(30, ClaimAnswer::Waits)]);
-    world.machine(3).engine.handle_claim_watch(31, 30, Until::Holds);
+    world.machine(3).engine.handle_claim_watch(31, 30, WatchUntil::Holds);
     let start = start_of(&mut world, 1);
     world.isolate(1);
     let earlier = Origin { boot: start.boot - 1, ..start };
@@ -315,16 +315,16 @@ fn l3_the_next_leader_ends_the_claims_of_an_exited_leader_with_one_entry() {
     assert_eq!(world.answers(3), [], "a follower appends nothing");
     let before = world.machine(2).engine.applied();
     for id in [2, 3] {
-        world.machine(id).engine.handle_ended(1);
+        world.machine(id).engine.handle_peer_process_ended(1);
     }
     world.elect(2);
-    token(&world.answers(3));
+    expect_granted(&world.answers(3));
     assert_eq!(world.machine(2).engine.applied(), before + 2, "the term's first entry, and the release");
 }
 
 #[test]
 fn l3_the_exit_of_a_start_does_not_end_the_claims_of_a_later_one() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.acquire(2, 20);
     let start = start_of(&mut world, 2);
     world.restart(2);
@@ -341,5 +341,5 @@ fn l3_the_exit_of_a_start_does_not_end_the_claims_of_a_later_one() {
     world.settle();
     let leader = &world.machine(1).engine;
     assert_eq!(leader.applied(), before + 2);
-    assert!(matches!(leader.coordination().answer_now(2, 21), ClaimAnswer::Holds(_)));
+    assert!(matches!(leader.coordination().claim_state(2, 21), ClaimAnswer::Holds(_)));
 }

@@ -3,20 +3,20 @@
 use raft::eraftpb::{ConfState, MessageType};
 use raft::StateRole;
 
-use super::membership::{Change, Member, LOST_IDS};
+use super::membership::{Change, Member, IDS_SKIPPED_AFTER_RECOVERY};
 use super::*;
 
 fn add(id: NodeId) -> Change {
     Change::AddLearner { id, member: Member { identity: u128::from(id), address: "x:1".into(), ..Default::default() } }
 }
 
-impl World {
+impl TestCluster {
     fn change(&mut self, at: NodeId, token: Token, changes: &[Change]) {
         self.machine(at).engine.handle_change(token, changes, false, u64::MAX);
     }
 
     /// Requests `changes` at node `at`, and lets time pass until they are made.
-    pub(super) fn changed(&mut self, at: NodeId, token: Token, changes: &[Change]) -> Vec<NodeId> {
+    pub(super) fn change_and_wait(&mut self, at: NodeId, token: Token, changes: &[Change]) -> Vec<NodeId> {
         self.change(at, token, changes);
         for _ in 0..20 * ELECTION_TICKS {
             self.tick(1);
@@ -29,7 +29,7 @@ impl World {
         panic!("never answered: {:?}", self.machine(at).engine.status());
     }
 
-    fn refused(&mut self, at: NodeId, token: Token, changes: &[Change]) -> String {
+    fn expect_refusal(&mut self, at: NodeId, token: Token, changes: &[Change]) -> String {
         self.change(at, token, changes);
         for _ in 0..20 * ELECTION_TICKS {
             self.tick(1);
@@ -43,7 +43,7 @@ impl World {
     }
 
     /// The outcome of a guarded change: the changed members, or why it was refused.
-    fn guarded(&mut self, at: NodeId, token: Token, changes: &[Change]) -> Result<Vec<NodeId>, String> {
+    fn guarded_change(&mut self, at: NodeId, token: Token, changes: &[Change]) -> Result<Vec<NodeId>, String> {
         self.machine(at).engine.handle_change(token, changes, true, u64::MAX);
         for _ in 0..20 * ELECTION_TICKS {
             self.tick(1);
@@ -90,27 +90,27 @@ impl World {
 #[test]
 fn a_learner_is_added_catches_up_and_is_promoted_whichever_node_is_asked() {
     for at in [1, 2] {
-        let mut world = World::led_by(1, 3);
+        let mut world = TestCluster::led_by(1, 3);
         world.propose(1, 1, b"before");
         world.settle();
         world.join(4);
-        assert_eq!(world.changed(at, 10, &[add(4)]), [4]);
+        assert_eq!(world.change_and_wait(at, 10, &[add(4)]), [4]);
         assert_eq!(world.voters(4), (vec![1, 2, 3], vec![4]));
-        assert_eq!(world.changed(at, 11, &[Change::Promote(4)]), [4]);
+        assert_eq!(world.change_and_wait(at, 11, &[Change::Promote(4)]), [4]);
         world.propose(4, 12, b"after");
         world.settle();
         for id in 1..=4 {
             assert_eq!(world.voters(id), (vec![1, 2, 3, 4], vec![]));
         }
-        assert_eq!(world.agreed(), [b"before".to_vec(), b"after".to_vec()]);
+        assert_eq!(world.agreed_payloads(), [b"before".to_vec(), b"after".to_vec()]);
         let membership = world.machine(4).engine.membership().clone();
         assert_eq!(&membership, world.machine(1).engine.membership());
     }
 }
 
 /// A cluster whose leader has a snapshot, and all entries of the log.
-fn snapshot_beside_whole_log() -> World {
-    let mut world = World::with(3, SnapshotPolicy { trail: 1000, ..ON_DEMAND });
+fn snapshot_beside_whole_log() -> TestCluster {
+    let mut world = TestCluster::with(3, SnapshotPolicy { trail: 1000, ..ON_DEMAND });
     world.elect(1);
     world.propose(1, 1, b"before");
     world.settle();
@@ -126,11 +126,11 @@ fn a_new_member_begins_with_the_snapshot_though_the_log_has_all_entries() {
     let status = world.machine(1).engine.status();
     assert_eq!((status.first_index, status.snapshot_index), (BOOTSTRAP.0 + 1, status.applied));
     world.join(4);
-    world.changed(1, 10, &[add(4)]);
+    world.change_and_wait(1, 10, &[add(4)]);
     world.propose(1, 2, b"after");
     world.tick(2 * ELECTION_TICKS);
     assert_eq!(world.machine(4).restored.len(), 1);
-    assert_eq!(world.agreed(), [b"before".to_vec(), b"after".to_vec()]);
+    assert_eq!(world.agreed_payloads(), [b"before".to_vec(), b"after".to_vec()]);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_new_member_gets_the_log_if_the_leaders_application_hangs() {
     let mut world = snapshot_beside_whole_log();
     world.machine(1).captures_stalled = true;
     world.join(4);
-    world.changed(1, 10, &[add(4)]);
+    world.change_and_wait(1, 10, &[add(4)]);
     world.tick(10 * ELECTION_TICKS);
     assert_eq!(world.machine(4).applied.len(), 0, "the last snapshot does not have it as a member");
     world.tick(60 * ELECTION_TICKS);
@@ -148,15 +148,15 @@ fn a_new_member_gets_the_log_if_the_leaders_application_hangs() {
 /// The node would count the votes of the former voters. Here its own vote would be enough.
 #[test]
 fn a_node_does_not_campaign_before_it_knows_the_voters() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     world.join(2);
-    world.changed(1, 10, &[add(2)]);
-    world.changed(1, 11, &[Change::Promote(2)]);
+    world.change_and_wait(1, 10, &[add(2)]);
+    world.change_and_wait(1, 11, &[Change::Promote(2)]);
     world.tick(2);
     let now = world.now;
     let machine = world.machine(1);
     let state = machine.state.clone();
-    assert!(state.hard_state.commit >= state.last_change && state.last_change > BOOTSTRAP.0, "{state:?}");
+    assert!(state.hard_state.commit >= state.last_conf_change && state.last_conf_change > BOOTSTRAP.0, "{state:?}");
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let mut engine = Engine::new(&settings(1, 9, &[1]), opening(state), machine.disk.reader.clone(), &logger).unwrap();
     for _ in 0..4 * ELECTION_TICKS {
@@ -172,9 +172,9 @@ fn a_node_does_not_campaign_before_it_knows_the_voters() {
 
 #[test]
 fn a_learner_that_lags_behind_gets_no_vote_and_the_caller_gets_the_reason() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.join(4);
-    world.changed(1, 10, &[add(4)]);
+    world.change_and_wait(1, 10, &[add(4)]);
     world.machine(4).disk_stalled = true;
     for number in 0..50 {
         world.propose(1, 100 + number, b"x");
@@ -184,7 +184,7 @@ fn a_learner_that_lags_behind_gets_no_vote_and_the_caller_gets_the_reason() {
     world.machine(1).engine.handle_change(11, &[Change::Promote(4)], false, deadline_ns);
     // The waiting promotion does not delay other changes.
     assert_eq!(
-        world.changed(2, 12, &[Change::Update { id: 4, identity: 0, address: "y:2".into(), metadata: None }]),
+        world.change_and_wait(2, 12, &[Change::Update { id: 4, identity: 0, address: "y:2".into(), metadata: None }]),
         [4]
     );
     world.tick(60);
@@ -193,14 +193,14 @@ fn a_learner_that_lags_behind_gets_no_vote_and_the_caller_gets_the_reason() {
     assert!(reason.contains("node 4 does not answer"), "its disk does not: {reason}");
     assert_eq!(world.voters(1), (vec![1, 2, 3], vec![4]));
     world.machine(4).disk_stalled = false;
-    assert_eq!(world.changed(1, 13, &[Change::Promote(4)]), [4]);
+    assert_eq!(world.change_and_wait(1, 13, &[Change::Promote(4)]), [4]);
 }
 
 #[test]
 fn a_learners_acknowledgement_commits_nothing_and_it_never_campaigns() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.join(4);
-    world.changed(1, 10, &[add(4)]);
+    world.change_and_wait(1, 10, &[add(4)]);
     for id in [2, 3] {
         world.machine(id).disk_stalled = true;
     }
@@ -219,7 +219,7 @@ fn a_learners_acknowledgement_commits_nothing_and_it_never_campaigns() {
 
 #[test]
 fn s3_what_a_removed_member_proposed_is_skipped_and_its_session_is_gone() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(3, 30, b"as a member");
     world.settle();
     // This command is still under way when the member is removed.
@@ -227,7 +227,7 @@ fn s3_what_a_removed_member_proposed_is_skipped_and_its_session_is_gone() {
     world.poll(3);
     let at = world.network.iter().position(|(.., packet)| matches!(packet, Packet::Forward(_))).unwrap();
     let (_, _, Packet::Forward(command)) = world.network.remove(at).unwrap() else { unreachable!() };
-    assert_eq!(world.changed(1, 10, &[Change::Remove(3)]), [3]);
+    assert_eq!(world.change_and_wait(1, 10, &[Change::Remove(3)]), [3]);
     assert!(!world.machine(1).engine.handle_forwarded(3, command.clone()), "not even taken");
     let mut entry = raft::eraftpb::Entry { data: command.into_bytes(), ..Default::default() };
     entry.set_entry_type(raft::eraftpb::EntryType::EntryNormal);
@@ -235,20 +235,20 @@ fn s3_what_a_removed_member_proposed_is_skipped_and_its_session_is_gone() {
     world.propose(1, 11, b"later");
     world.settle();
     world.machines.remove(&3);
-    assert_eq!(world.agreed(), [b"as a member".to_vec(), b"later".to_vec()]);
+    assert_eq!(world.agreed_payloads(), [b"as a member".to_vec(), b"later".to_vec()]);
     for id in [1, 2] {
         assert_eq!(world.voters(id), (vec![1, 2], vec![]));
         assert!(world.machine(id).engine.membership().retired.contains(3));
     }
-    let reason = world.refused(2, 20, &[add(3)]);
+    let reason = world.expect_refusal(2, 20, &[add(3)]);
     assert!(reason.contains("never used again"), "{reason}");
-    assert_eq!(world.changed(2, 21, &[Change::Remove(3)]), [3], "a repeated call gets the answer");
+    assert_eq!(world.change_and_wait(2, 21, &[Change::Remove(3)]), [3], "a repeated call gets the answer");
 }
 
 #[test]
 fn m2_a_leader_hands_over_before_it_is_removed_and_the_caller_is_answered() {
     for at in [1, 2] {
-        let mut world = World::led_by(1, 3);
+        let mut world = TestCluster::led_by(1, 3);
         world.propose(1, 1, b"x");
         world.settle();
         world.change(at, 10, &[Change::Remove(1)]);
@@ -272,7 +272,7 @@ fn m2_a_leader_hands_over_before_it_is_removed_and_the_caller_is_answered() {
 
 #[test]
 fn m2_a_leader_that_commits_its_own_removal_stops_leading_and_does_not_panic() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     // Node 2 appends the removal of node 1 as leader; node 1 is elected before it is committed.
     world.elect(2);
     world.change(2, 10, &[Change::Remove(1)]);
@@ -308,16 +308,16 @@ fn m2_a_leader_that_commits_its_own_removal_stops_leading_and_does_not_panic() {
 
 #[test]
 fn m2_a_cluster_of_two_survives_the_removal_of_either() {
-    for (leader, gone) in [(1, 1), (1, 2)] {
-        let mut world = World::led_by(leader, 2);
-        let at = 3 - gone;
-        assert_eq!(world.changed(at, 10, &[Change::Remove(gone)]), [gone]);
-        world.machines.remove(&gone);
+    for (leader, removed) in [(1, 1), (1, 2)] {
+        let mut world = TestCluster::led_by(leader, 2);
+        let at = 3 - removed;
+        assert_eq!(world.change_and_wait(at, 10, &[Change::Remove(removed)]), [removed]);
+        world.machines.remove(&removed);
         world.propose(at, 11, b"alone");
         world.tick(2 * ELECTION_TICKS);
         assert!(world.machine(at).resolved.contains_key(&11));
         assert_eq!(world.voters(at), (vec![at], vec![]));
-        let reason = world.refused(at, 12, &[Change::Remove(at)]);
+        let reason = world.expect_refusal(at, 12, &[Change::Remove(at)]);
         assert!(reason.contains("no voter would be left"), "{reason}");
     }
 }
@@ -325,14 +325,14 @@ fn m2_a_cluster_of_two_survives_the_removal_of_either() {
 #[test]
 fn several_changes_at_once_go_through_a_joint_configuration_that_any_leader_leaves() {
     for crash in [false, true] {
-        let mut world = World::led_by(1, 3);
+        let mut world = TestCluster::led_by(1, 3);
         world.join(4);
-        world.changed(1, 10, &[add(4)]);
+        world.change_and_wait(1, 10, &[add(4)]);
         world.change(2, 11, &[Change::Promote(4), Change::Remove(3)]);
         if crash {
             // The leader stops as soon as a node is in the joint configuration.
             for _ in 0..100 {
-                let joint = |world: &mut World| (1..=4).any(|id| !world.conf(id).voters_outgoing.is_empty());
+                let joint = |world: &mut TestCluster| (1..=4).any(|id| !world.conf(id).voters_outgoing.is_empty());
                 if joint(&mut world) {
                     break;
                 }
@@ -362,11 +362,11 @@ fn several_changes_at_once_go_through_a_joint_configuration_that_any_leader_leav
 }
 
 #[test]
-fn a_node_removed_by_a_joint_change_is_informed_before_unless_it_is_away() {
+fn a_node_removed_by_a_joint_change_learns_of_it_first_unless_it_is_unreachable() {
     for comes_back in [true, false] {
-        let mut world = World::led_by(1, 3);
+        let mut world = TestCluster::led_by(1, 3);
         world.join(4);
-        world.changed(1, 10, &[add(4)]);
+        world.change_and_wait(1, 10, &[add(4)]);
         world.change(3, 11, &[Change::Promote(4), Change::Remove(3)]);
         world.poll(3);
         let packets = std::mem::take(&mut world.network);
@@ -389,9 +389,9 @@ fn a_node_removed_by_a_joint_change_is_informed_before_unless_it_is_away() {
 
 #[test]
 fn a_joint_configuration_keeps_all_its_parts_through_a_snapshot_and_a_restart() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.join(4);
-    world.changed(1, 10, &[add(4)]);
+    world.change_and_wait(1, 10, &[add(4)]);
     world.change(1, 11, &[Change::Promote(4), Change::Demote(3)]);
     // No node receives the entry that leaves the joint configuration.
     for _ in 0..100 {
@@ -425,10 +425,10 @@ fn a_joint_configuration_keeps_all_its_parts_through_a_snapshot_and_a_restart() 
 
 #[test]
 fn a_snapshot_of_a_joint_configuration_does_not_end_the_call_for_it() {
-    let mut world = World::led_by(1, 5);
+    let mut world = TestCluster::led_by(1, 5);
     world.join(6);
-    world.changed(1, 10, &[add(6)]);
-    let is_joint = |world: &mut World, id| !world.conf(id).voters_outgoing.is_empty();
+    world.change_and_wait(1, 10, &[add(6)]);
+    let is_joint = |world: &mut TestCluster, id| !world.conf(id).voters_outgoing.is_empty();
     // The leader waits until the removed node has the entry, and node 3 cannot acknowledge it.
     world.cut.extend([1, 2, 4, 5, 6].map(|id| (3, id)));
     world.change(2, 11, &[Change::Promote(6), Change::Remove(3)]);
@@ -441,7 +441,7 @@ fn a_snapshot_of_a_joint_configuration_does_not_end_the_call_for_it() {
     world.tick(2);
     assert_eq!(world.machine(1).snapshots.len(), 1);
     world.cut.retain(|(from, to)| *from == 3 && *to != 2);
-    world.machine(1).engine.handle_route(2);
+    world.machine(1).engine.handle_connected(2);
     for _ in 0..ELECTION_TICKS {
         if world.machine(2).restored.is_empty() {
             world.tick(1);
@@ -456,12 +456,12 @@ fn a_snapshot_of_a_joint_configuration_does_not_end_the_call_for_it() {
 }
 
 #[test]
-fn a_node_behind_a_change_follows_a_leader_that_it_does_not_know() {
-    let mut world = World::led_by(1, 3);
+fn a_node_that_lacks_a_change_follows_a_leader_that_it_does_not_know() {
+    let mut world = TestCluster::led_by(1, 3);
     world.isolate(3);
     world.join(4);
-    world.changed(1, 10, &[add(4)]);
-    world.changed(1, 11, &[Change::Promote(4)]);
+    world.change_and_wait(1, 10, &[add(4)]);
+    world.change_and_wait(1, 11, &[Change::Promote(4)]);
     world.machines.remove(&1);
     world.heal();
     world.elect(4);
@@ -472,7 +472,7 @@ fn a_node_behind_a_change_follows_a_leader_that_it_does_not_know() {
 
 #[test]
 fn a_change_takes_effect_once_though_it_is_sent_again() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.change(3, 10, &[Change::AddLearner { id: 0, member: Member::default() }]);
     world.poll(3);
     let at = world.network.iter().position(|(.., packet)| matches!(packet, Packet::Forward(_))).unwrap();
@@ -488,7 +488,7 @@ fn a_change_takes_effect_once_though_it_is_sent_again() {
 
 #[test]
 fn a_change_is_not_published_together_with_an_earlier_one_that_is_durable() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     let before = world.machine(1).published.len();
     for id in [2, 3] {
         let member = Member { address: format!("x:{id}"), ..Member::default() };
@@ -509,39 +509,39 @@ fn a_change_is_not_published_together_with_an_earlier_one_that_is_durable() {
 #[test]
 fn every_id_that_a_founder_can_have_can_be_added_and_removed() {
     const HIGHEST: NodeId = (1 << 63) - 1;
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let at = |address: &str| Member { address: address.into(), ..Member::default() };
-    world.changed(1, 10, &[Change::AddLearner { id: HIGHEST, member: at("x:1") }]);
+    world.change_and_wait(1, 10, &[Change::AddLearner { id: HIGHEST, member: at("x:1") }]);
     assert_eq!(world.voters(1), (vec![1, 2, 3], vec![HIGHEST]));
     world.machine(1).engine.handle_change(11, &[Change::AddLearner { id: 0, member: at("y:1") }], false, u64::MAX);
     world.settle();
     assert_eq!(world.voters(1), (vec![1, 2, 3], vec![HIGHEST]), "the next id would be a client's");
-    world.changed(1, 12, &[Change::Remove(HIGHEST)]);
+    world.change_and_wait(1, 12, &[Change::Remove(HIGHEST)]);
     assert_eq!(world.voters(1), (vec![1, 2, 3], vec![]));
 }
 
 #[test]
 fn a_member_that_is_added_again_keeps_its_metadata() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let member = Member { address: "x:1".into(), ..Member::default() };
     let named = Member { metadata: [("name".to_owned(), "four".to_owned())].into(), ..member.clone() };
-    world.changed(1, 10, &[Change::AddLearner { id: 4, member: named.clone() }]);
-    world.changed(1, 11, &[Change::AddLearner { id: 4, member }]);
+    world.change_and_wait(1, 10, &[Change::AddLearner { id: 4, member: named.clone() }]);
+    world.change_and_wait(1, 11, &[Change::AddLearner { id: 4, member }]);
     assert_eq!(world.machine(1).engine.membership().members[&4].metadata, named.metadata);
 }
 
 #[test]
 fn a_snapshot_brings_present_and_former_members() {
-    let mut world = World::led_by(1, 3);
-    world.changed(1, 10, &[Change::Remove(3)]);
+    let mut world = TestCluster::led_by(1, 3);
+    world.change_and_wait(1, 10, &[Change::Remove(3)]);
     world.machines.remove(&3);
     world.machine(1).engine.handle_snapshot_call(11, u64::MAX);
     world.tick(2);
     assert_eq!(world.machine(1).snapshots.len(), 1);
     world.join(4);
     // The existing snapshot does not list node 4, which would refuse it (raft-rs #472).
-    world.changed(1, 12, &[add(4)]);
-    world.changed(1, 13, &[Change::Promote(4)]);
+    world.change_and_wait(1, 12, &[add(4)]);
+    world.change_and_wait(1, 13, &[Change::Promote(4)]);
     assert_eq!(world.machine(4).restored.len(), 1);
     assert_eq!(world.voters(4), (vec![1, 2, 4], vec![]));
     assert!(world.machine(4).engine.membership().retired.contains(3));
@@ -551,23 +551,26 @@ fn a_snapshot_brings_present_and_former_members() {
 
 #[test]
 fn a_recovery_leaves_one_voter_and_retires_the_rest() {
-    let mut world = World::led_by(1, 3);
-    assert_eq!(world.changed(1, 10, &[Change::Recover(1)]), [1]);
+    let mut world = TestCluster::led_by(1, 3);
+    assert_eq!(world.change_and_wait(1, 10, &[Change::Recover(1)]), [1]);
     assert_eq!(world.voters(1), (vec![1], vec![]));
     assert_eq!(world.machine(1).engine.membership().recoveries(), 1);
-    assert_eq!(world.machine(1).engine.membership().retired.intervals(), [(2, 3), (3 + LOST_IDS, 3 + LOST_IDS)]);
+    assert_eq!(
+        world.machine(1).engine.membership().retired.intervals(),
+        [(2, 3), (3 + IDS_SKIPPED_AFTER_RECOVERY, 3 + IDS_SKIPPED_AFTER_RECOVERY)]
+    );
 }
 
 #[test]
 fn m2_a_removal_is_reported_only_when_durable_as_no_other_node_may_know_it() {
-    let mut world = World::led_by(1, 2);
+    let mut world = TestCluster::led_by(1, 2);
     world.change(1, 10, &[Change::Remove(2)]);
     for _ in 0..10 {
         world.poll(1);
         let machine = world.machine(1);
         let version = machine.engine.membership().version;
         if machine.engine.conf_state().voters == [1] {
-            let is_saved = |persist: &Persist| {
+            let is_saved = |persist: &PersistRequest| {
                 persist.sync && persist.hard_state.as_ref().is_some_and(|hard_state| hard_state.commit >= version)
             };
             assert!(machine.unsynced.iter().any(is_saved), "{:?}", machine.unsynced);
@@ -591,15 +594,15 @@ fn m2_a_removal_is_reported_only_when_durable_as_no_other_node_may_know_it() {
 
 #[test]
 fn a_leader_that_is_to_leave_and_one_that_closes_do_not_hand_over_to_each_other_for_ever() {
-    let mut world = World::led_by(3, 3);
+    let mut world = TestCluster::led_by(3, 3);
     world.join(4);
-    world.changed(3, 10, &[add(4)]);
+    world.change_and_wait(3, 10, &[add(4)]);
     world.tick(4);
     world.isolate(2);
-    let term = |world: &mut World| world.machine(3).engine.raw.raft.term;
+    let term = |world: &mut TestCluster| world.machine(3).engine.raw.raft.term;
     let before = term(&mut world);
     // Neither has another voter to transfer leadership to.
-    world.machine(1).engine.handle_leaving(u64::MAX);
+    world.machine(1).engine.prepare_to_close(u64::MAX);
     world.change(4, 11, &[Change::Remove(3)]);
     world.tick(4 * ELECTION_TICKS);
     let terms = term(&mut world) - before;
@@ -613,29 +616,29 @@ fn a_leader_that_is_to_leave_and_one_that_closes_do_not_hand_over_to_each_other_
 #[test]
 fn a_guarded_change_that_would_leave_no_majority_in_reach_is_refused_whichever_node_is_asked() {
     for at in [1, 2] {
-        let mut world = World::led_by(1, 3);
+        let mut world = TestCluster::led_by(1, 3);
         world.join(4);
-        world.changed(1, 10, &[add(4)]);
+        world.change_and_wait(1, 10, &[add(4)]);
         world.isolate(3);
         world.tick(3 * ELECTION_TICKS);
         for changes in [&[Change::Remove(2)][..], &[Change::Demote(2)], &[Change::Remove(1)]] {
             let token = 20 + at + 10 * changes.len() as u64;
-            let reason = world.guarded(at, token, changes).unwrap_err();
+            let reason = world.guarded_change(at, token, changes).unwrap_err();
             assert!(reason.starts_with("2 of 3 voters are reachable; without node "), "{reason}");
             assert!(reason.contains(", 1 of 2 would be: no majority"), "{reason}");
             world.machine(at).failed.clear();
         }
         assert_eq!(world.voters(1), (vec![1, 2, 3], vec![4]));
         // Changes that keep a majority reachable are made at once.
-        assert_eq!(world.guarded(at, 50, &[Change::Promote(4), Change::Remove(3)]), Ok(vec![4, 3]));
-        assert_eq!(world.guarded(at, 51, &[Change::Remove(4)]), Ok(vec![4]));
-        assert_eq!(world.guarded(3 - at, 52, &[Change::Remove(at)]), Ok(vec![at]));
+        assert_eq!(world.guarded_change(at, 50, &[Change::Promote(4), Change::Remove(3)]), Ok(vec![4, 3]));
+        assert_eq!(world.guarded_change(at, 51, &[Change::Remove(4)]), Ok(vec![4]));
+        assert_eq!(world.guarded_change(3 - at, 52, &[Change::Remove(at)]), Ok(vec![at]));
     }
 }
 
 #[test]
 fn a_guarded_change_waits_for_a_node_that_only_seems_to_be_gone() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.isolate(3);
     world.tick(3 * ELECTION_TICKS);
     world.machine(2).engine.handle_change(10, &[Change::Remove(2)], true, u64::MAX);
@@ -649,9 +652,9 @@ fn a_guarded_change_waits_for_a_node_that_only_seems_to_be_gone() {
 /// The wait can be long. At each quorum check raft-rs forgets which peers were active, which must not fail the change.
 #[test]
 fn a_guarded_change_waits_for_a_learner_as_any_other_does() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.join(4);
-    world.changed(1, 10, &[add(4)]);
+    world.change_and_wait(1, 10, &[add(4)]);
     world.machine(4).disk_stalled = true;
     (0..50).for_each(|number| world.propose(1, 100 + number, b"x"));
     world.settle();

@@ -31,7 +31,7 @@ use raft::eraftpb::Message;
 use super::command::Command;
 use super::*;
 use crate::storage::snapshot::{self as files, SnapshotName};
-use crate::storage::{self, GroupState, GroupWrite, Opened, WriteBatch};
+use crate::storage::{self, GroupState, GroupWrite, OpenLog, WriteBatch};
 
 pub(super) const ELECTION_TICKS: usize = 10;
 /// How far the clocks advance with each tick.
@@ -40,21 +40,21 @@ pub(super) const TICK_NS: u64 = 25_000_000;
 /// One machine: an engine, its disk, and what its application has seen.
 pub(super) struct Machine {
     pub engine: Engine,
-    pub disk: Opened,
+    pub disk: OpenLog,
     /// The state of the log that a restart will find.
     pub state: GroupState,
     /// Written by the engine, not yet fsynced.
-    pub unsynced: VecDeque<Persist>,
+    pub unsynced: VecDeque<PersistRequest>,
     /// While set, nothing reaches the disk.
     pub disk_stalled: bool,
     /// While set, the application takes nothing and applies nothing.
     pub application_stalled: bool,
-    pub applied: Vec<Done>,
+    pub applied: Vec<AppliedEntry>,
     pub resolved: BTreeMap<Token, u64>,
     pub failed: Vec<(Token, Failure)>,
     pub barriers: Vec<(Token, u64)>,
     pub leadership: Leadership,
-    pub refused: Vec<Refused>,
+    pub refused: Vec<DropReason>,
     /// Snapshots on its disk: the engine's part, and what the application had applied.
     pub files: Files,
     /// While set, no snapshot is completed.
@@ -81,7 +81,7 @@ pub(super) enum Packet {
 }
 
 /// The cluster.
-pub(super) struct World {
+pub(super) struct TestCluster {
     pub machines: BTreeMap<NodeId, Machine>,
     pub network: VecDeque<(NodeId, NodeId, Packet)>,
     pub cut: BTreeSet<(NodeId, NodeId)>,
@@ -95,7 +95,7 @@ pub(super) struct World {
 
 /// Snapshots are taken only for calls.
 pub(super) const ON_DEMAND: SnapshotPolicy =
-    SnapshotPolicy { possible: true, entries: u64::MAX, bytes: u64::MAX, trail: 0 };
+    SnapshotPolicy { is_supported: true, entries: u64::MAX, bytes: u64::MAX, trail: 0 };
 
 pub(super) fn settings(id: NodeId, boot: u64, voters: &[NodeId]) -> EngineSettings {
     EngineSettings {
@@ -112,7 +112,7 @@ pub(super) fn settings(id: NodeId, boot: u64, voters: &[NodeId]) -> EngineSettin
         max_message_bytes: 1 << 20,
         max_inflight_messages: 256,
         max_uncommitted_bytes: 1 << 26,
-        max_fresh_bytes: 1 << 20,
+        max_buffered_bytes: 1 << 20,
         entry_cache_bytes: 1 << 20,
         snapshots: ON_DEMAND,
         has_objects: false,
@@ -126,32 +126,32 @@ fn bootstrap() -> GroupState {
     state
 }
 
-fn commit_of(persist: &Persist) -> u64 {
+fn commit_of(persist: &PersistRequest) -> u64 {
     persist.hard_state.as_ref().map_or(0, |hard_state| hard_state.commit)
 }
 
 /// An entry that the application has applied: index, payload, replicated time.
-type Done = (u64, Vec<u8>, u64);
-type Files = BTreeMap<SnapshotName, (Vec<u8>, Vec<Done>)>;
+type AppliedEntry = (u64, Vec<u8>, u64);
+type Files = BTreeMap<SnapshotName, (Vec<u8>, Vec<AppliedEntry>)>;
 
-pub(super) fn named_snapshot(state: &GroupState) -> Option<SnapshotName> {
-    state.records.get(files::RECORD).map(|bytes| SnapshotName::decode(bytes.as_slice()).unwrap())
+pub(super) fn recorded_snapshot(state: &GroupState) -> Option<SnapshotName> {
+    state.records.get(files::SNAPSHOT_RECORD_KEY).map(|bytes| SnapshotName::decode(bytes.as_slice()).unwrap())
 }
 
-fn machine(settings: &EngineSettings, state: GroupState, disk: Opened, files: Files, fresh: bool) -> Machine {
-    machine_with(settings, state, disk, files, fresh, None)
+fn machine(settings: &EngineSettings, state: GroupState, disk: OpenLog, files: Files, is_new: bool) -> Machine {
+    machine_with(settings, state, disk, files, is_new, None)
 }
 
-/// With an application whose own durable state ends at `durable`.
+/// Creates a machine with an application whose own durable state ends at `durable`.
 fn machine_with(
     settings: &EngineSettings,
     state: GroupState,
-    mut disk: Opened,
+    mut disk: OpenLog,
     files: Files,
-    fresh: bool,
+    is_new: bool,
     durable: Option<(u64, u64)>,
 ) -> Machine {
-    if fresh {
+    if is_new {
         let group = FIRST_GROUP;
         let write = GroupWrite {
             group,
@@ -162,8 +162,8 @@ fn machine_with(
         disk.writer.write(WriteBatch { groups: vec![write], node_records: vec![], sync: true }).unwrap();
     }
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let snapshot = named_snapshot(&state).map(|name| (name, snapshot::Meta::decode(&files[&name].0).unwrap()));
-    let opening = Opening { group: FIRST_GROUP, state: state.clone(), snapshot, durable, is_fresh: fresh };
+    let snapshot = recorded_snapshot(&state).map(|name| (name, snapshot::Meta::decode(&files[&name].0).unwrap()));
+    let opening = InitialState { group: FIRST_GROUP, state: state.clone(), snapshot, durable, is_new_cluster: is_new };
     Machine {
         engine: Engine::new(settings, opening, disk.reader.clone(), &logger).unwrap(),
         disk,
@@ -190,7 +190,7 @@ fn machine_with(
     }
 }
 
-impl World {
+impl TestCluster {
     pub fn new(nodes: u64) -> Self {
         Self::with(nodes, ON_DEMAND)
     }
@@ -211,7 +211,7 @@ impl World {
             let settings = EngineSettings { snapshots: policy, ..settings(*id, 1, &members) };
             let mut machine = machine(&settings, bootstrap(), storage::memory::open(), Files::new(), true);
             for peer in members.iter().filter(|peer| *peer != id) {
-                machine.engine.handle_route(*peer);
+                machine.engine.handle_connected(*peer);
             }
             world.machines.insert(*id, machine);
         }
@@ -223,8 +223,8 @@ impl World {
         let settings = EngineSettings { snapshots: self.policy, ..settings(id, 1, &self.members) };
         let mut machine = machine(&settings, bootstrap(), storage::memory::open(), Files::new(), true);
         for (peer, other) in &mut self.machines {
-            machine.engine.handle_route(*peer);
-            other.engine.handle_route(id);
+            machine.engine.handle_connected(*peer);
+            other.engine.handle_connected(id);
         }
         self.boots.insert(id, 1);
         self.machines.insert(id, machine);
@@ -279,7 +279,7 @@ impl World {
                 Effect::Reject { to, rejection } => self.network.push_back((id, to, Packet::Reject(rejection))),
                 Effect::Persist(persist) => machine.unsynced.push_back(persist),
                 Effect::Ended(token, CallEnd::Failed(failure)) => machine.failed.push((token, failure)),
-                Effect::Overtaken { token, index, .. } => {
+                Effect::AppliedWithoutResult { token, index, .. } => {
                     machine.failed.push((token, Failure::AppliedWithoutResult { index }));
                 }
                 Effect::Ended(token, CallEnd::Barrier(index)) => machine.barriers.push((token, index)),
@@ -301,16 +301,16 @@ impl World {
             }
         }
         while !machine.application_stalled {
-            let batch = match machine.engine.hand_out(1 << 16).unwrap() {
+            let batch = match machine.engine.next_application_step(1 << 16).unwrap() {
                 None => break,
-                Some(HandOut::Apply(batch)) => batch,
-                Some(HandOut::Capture(Marker { index, term, meta })) => {
+                Some(ApplicationStep::Apply(batch)) => batch,
+                Some(ApplicationStep::Capture(SnapshotMarker { index, term, meta })) => {
                     let name = SnapshotName { group: FIRST_GROUP, index, term, bytes: 0, checksum: 0 };
                     machine.files.insert(name, (meta.encode(), machine.applied.clone()));
                     machine.captured.push(name);
                     continue;
                 }
-                Some(HandOut::Restore(name)) => {
+                Some(ApplicationStep::Restore(name)) => {
                     machine.applied = machine.files[&name].1.clone();
                     machine.restored.push(name.index);
                     machine.engine.handle_application_applied(name.index);
@@ -338,7 +338,7 @@ impl World {
             machine.disk.writer.write(WriteBatch { groups: vec![write], node_records: vec![], sync }).unwrap();
             machine.engine.handle_persisted(number);
             if let Some(name) = name {
-                machine.engine.handle_recorded(name);
+                machine.engine.handle_snapshot_recorded(name);
             }
         }
     }
@@ -377,13 +377,18 @@ impl World {
     /// Runs until nothing is left to do.
     pub fn settle(&mut self) {
         self.run_until_idle();
-        // Including commit indexes that leaders have delayed.
-        while self.machines.values_mut().map(|machine| machine.engine.expedite()).fold(false, |any, it| any | it) {
+        // Also send the commit indexes that leaders have delayed.
+        while self
+            .machines
+            .values_mut()
+            .map(|machine| machine.engine.flush_commit_broadcast())
+            .fold(false, |any, it| any | it)
+        {
             self.run_until_idle();
         }
     }
 
-    /// The same, without commit indexes that leaders have delayed.
+    /// Like [`Self::settle`], but does not send the commit indexes that leaders have delayed.
     pub fn run_until_idle(&mut self) {
         for _ in 0..10_000 {
             let ids = self.machines.keys().copied().collect::<Vec<_>>();
@@ -405,7 +410,7 @@ impl World {
     }
 
     /// All nodes tick once, and snapshots for `id` are held back in `held`.
-    pub fn tick_without(&mut self, id: NodeId, held: &mut Vec<(NodeId, NodeId, Packet)>) {
+    pub fn tick_holding_snapshots(&mut self, id: NodeId, held: &mut Vec<(NodeId, NodeId, Packet)>) {
         self.now.boottime_ns += TICK_NS;
         for machine in self.machines.values_mut() {
             machine.engine.handle_tick();
@@ -447,7 +452,7 @@ impl World {
         for (from, to) in std::mem::take(&mut self.cut) {
             if from != to {
                 if let Some(machine) = self.machines.get_mut(&from) {
-                    machine.engine.handle_route(to);
+                    machine.engine.handle_connected(to);
                 }
             }
         }
@@ -474,19 +479,19 @@ impl World {
             machine.applied = old.applied;
         }
         for peer in self.machines.keys() {
-            machine.engine.handle_route(*peer);
+            machine.engine.handle_connected(*peer);
         }
         self.network.retain(|(from, to, _)| *from != id && *to != id);
         self.machines.insert(id, machine);
         for (other, machine) in &mut self.machines {
             if *other != id {
-                machine.engine.handle_route(id);
+                machine.engine.handle_connected(id);
             }
         }
     }
 
     /// Checks that all applications have applied the same commands, and returns their payloads.
-    pub fn agreed(&self) -> Vec<Vec<u8>> {
+    pub fn agreed_payloads(&self) -> Vec<Vec<u8>> {
         let mut machines = self.machines.values();
         let first = &machines.next().unwrap().applied;
         for machine in machines {
@@ -498,7 +503,7 @@ impl World {
     }
 }
 
-/// A log without a snapshot.
-pub(super) fn opening(state: GroupState) -> Opening {
-    Opening { group: FIRST_GROUP, state, snapshot: None, durable: None, is_fresh: false }
+/// The initial state of an engine whose log has no snapshot.
+pub(super) fn opening(state: GroupState) -> InitialState {
+    InitialState { group: FIRST_GROUP, state, snapshot: None, durable: None, is_new_cluster: false }
 }

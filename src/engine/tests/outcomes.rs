@@ -8,7 +8,7 @@ fn refusal_of(boot: u64, number: u64) -> Rejection {
 
 #[test]
 fn s4_a_refusal_of_an_earlier_boots_proposal_says_nothing_of_this_boots() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.restart(2);
     world.tick(4);
     world.isolate(3);
@@ -30,7 +30,7 @@ fn s4_a_refusal_of_an_earlier_boots_proposal_says_nothing_of_this_boots() {
 
 #[test]
 fn s4_a_late_refusal_of_another_node_leaves_the_attempt_under_way_alone() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(3, 7, b"x");
     world.poll(3);
     world.network.clear();
@@ -50,13 +50,13 @@ fn s4_a_late_refusal_of_another_node_leaves_the_attempt_under_way_alone() {
     assert_eq!(world.machine(3).engine.status().reproposals, before);
     world.settle();
     world.tick(4);
-    assert_eq!(world.agreed().len(), 2);
+    assert_eq!(world.agreed_payloads().len(), 2);
     assert_eq!(world.machine(1).engine.status().duplicates_skipped, 0);
 }
 
 #[test]
-fn s4_what_the_leader_itself_could_not_append_was_not_committed() {
-    let mut world = World::led_by(1, 3);
+fn s4_a_command_that_the_leader_could_not_append_is_not_committed() {
+    let mut world = TestCluster::led_by(1, 3);
     // During a transfer to a node that cannot be reached, the leader takes no proposals.
     world.cut.extend([(1, 3), (3, 1)]);
     world.machine(1).engine.raw.transfer_leader(3);
@@ -70,13 +70,13 @@ fn s4_what_the_leader_itself_could_not_append_was_not_committed() {
     assert!(matches!(failed[..], [(7, Failure::TimedOutUnsent { .. })]), "{failed:?}");
     world.heal();
     world.tick(4 * ELECTION_TICKS);
-    assert!(world.agreed().is_empty());
+    assert!(world.agreed_payloads().is_empty());
 }
 
 #[test]
 fn a_refused_proposal_waits_for_a_tick_or_for_the_next_leader() {
-    let mut world = World::led_by(1, 3);
-    let refused = |world: &mut World, number| {
+    let mut world = TestCluster::led_by(1, 3);
+    let refused = |world: &mut TestCluster, number| {
         world.propose(3, number, b"x");
         world.poll(3);
         assert!(world.network.pop_back().is_some());
@@ -95,7 +95,7 @@ fn a_refused_proposal_waits_for_a_tick_or_for_the_next_leader() {
 }
 
 /// The number of commands that nodes forward during `ticks`.
-fn forwards(world: &mut World, ticks: usize) -> usize {
+fn count_forwarded(world: &mut TestCluster, ticks: usize) -> usize {
     let mut count = 0;
     for _ in 0..ticks {
         world.now.boottime_ns += 25_000_000;
@@ -123,9 +123,9 @@ fn forwards(world: &mut World, ticks: usize) -> usize {
 }
 
 #[test]
-fn what_is_too_long_for_the_leader_ends_at_once_with_its_reason_and_others_go_on() {
+fn a_command_too_long_for_the_leader_fails_at_once_and_others_continue() {
     let long = vec![7; (1 << 20) + 1];
-    let ended = |world: &mut World| {
+    let ended = |world: &mut TestCluster| {
         let failed = std::mem::take(&mut world.machine(3).failed);
         let [(7, Failure::TooLong { reason })] = failed.as_slice() else { panic!("{failed:?}") };
         assert!(reason.contains("max_entry_bytes"), "{reason}");
@@ -133,24 +133,24 @@ fn what_is_too_long_for_the_leader_ends_at_once_with_its_reason_and_others_go_on
         assert_eq!(world.machine(3).engine.status().pending_proposals, 0);
     };
     // The leader refuses it.
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(3, 7, &long);
     world.propose(3, 8, b"short");
     world.settle();
     ended(&mut world);
     // The follower knows the leader's limit.
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.machine(3).engine.set_entry_limit(1 << 21);
     world.machine(3).engine.handle_entry_limit(1, 1 << 20);
     world.propose(3, 7, &long);
     world.propose(3, 8, b"short");
-    assert_eq!(forwards(&mut world, 1), 1, "it is not even sent");
+    assert_eq!(count_forwarded(&mut world, 1), 1, "it is not even sent");
     ended(&mut world);
 }
 
 #[test]
-fn a_refusal_for_good_of_an_older_build_is_one() {
-    let mut world = World::led_by(1, 3);
+fn an_older_builds_refusal_of_a_long_command_is_permanent() {
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(3, 7, b"x");
     world.poll(3);
     world.network.clear();
@@ -163,7 +163,7 @@ fn a_refusal_for_good_of_an_older_build_is_one() {
 
 #[test]
 fn a_leader_without_room_is_sent_a_command_again_when_it_reports_room() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     for id in [2, 3] {
         world.machine(id).disk_stalled = true;
     }
@@ -174,14 +174,14 @@ fn a_leader_without_room_is_sent_a_command_again_when_it_reports_room() {
     world.settle();
     assert!(world.machine(1).engine.status().uncommitted_refusals > 0);
     world.propose(3, 1, &big);
-    assert_eq!(forwards(&mut world, ELECTION_TICKS - 2), 1);
+    assert_eq!(count_forwarded(&mut world, ELECTION_TICKS - 2), 1);
     world.propose(3, 2, b"another");
-    assert_eq!(forwards(&mut world, 1), 0, "nor is another one");
+    assert_eq!(count_forwarded(&mut world, 1), 0, "nor is another one");
     for id in [2, 3] {
         world.machine(id).disk_stalled = false;
     }
     // The committed entries are applied over several polls.
-    assert_eq!(forwards(&mut world, 40), 2, "each once more");
+    assert_eq!(count_forwarded(&mut world, 40), 2, "each once more");
     assert_eq!(world.machine(3).resolved.len(), 2);
-    assert_eq!(world.agreed().len(), 72);
+    assert_eq!(world.agreed_payloads().len(), 72);
 }

@@ -4,7 +4,7 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, Messa
 
 use super::*;
 
-fn sent(world: &World, from: NodeId, kind: MessageType) -> Vec<&Message> {
+fn sent(world: &TestCluster, from: NodeId, kind: MessageType) -> Vec<&Message> {
     let messages = world.network.iter().filter_map(|(sender, _, packet)| match packet {
         Packet::Raft(message) if *sender == from && message.get_msg_type() == kind => Some(message.as_ref()),
         _ => None,
@@ -13,7 +13,7 @@ fn sent(world: &World, from: NodeId, kind: MessageType) -> Vec<&Message> {
 }
 
 /// Delivers everything that is on its way to `to`, polling it after each packet.
-fn deliver_to(world: &mut World, to: NodeId) {
+fn deliver_to(world: &mut TestCluster, to: NodeId) {
     let (mine, others) = std::mem::take(&mut world.network).into_iter().partition(|(_, receiver, _)| *receiver == to);
     world.network = others;
     let mine: VecDeque<_> = mine;
@@ -25,7 +25,7 @@ fn deliver_to(world: &mut World, to: NodeId) {
 
 #[test]
 fn p1_a_follower_acknowledges_nothing_before_its_fsync_however_many_readies_follow() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let before = world.machine(2).engine.status().last_index;
     world.machine(2).disk_stalled = true;
     world.propose(1, 1, b"x");
@@ -48,7 +48,7 @@ fn p1_a_follower_acknowledges_nothing_before_its_fsync_however_many_readies_foll
 
 #[test]
 fn p1_a_vote_leaves_only_when_it_is_durable() {
-    let mut world = World::new(3);
+    let mut world = TestCluster::new(3);
     world.machine(2).disk_stalled = true;
     for _ in 0..3 * ELECTION_TICKS {
         world.machine(1).engine.handle_tick();
@@ -71,7 +71,7 @@ fn p1_a_vote_leaves_only_when_it_is_durable() {
 
 #[test]
 fn the_leader_replicates_before_its_own_fsync_and_counts_itself_after_it() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.machine(1).disk_stalled = true;
     world.isolate(3);
     world.propose(1, 1, b"x");
@@ -87,7 +87,7 @@ fn the_leader_replicates_before_its_own_fsync_and_counts_itself_after_it() {
 /// By default raft-rs sends one entry per message.
 #[test]
 fn entries_travel_together_up_to_a_messages_size() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     for token in 0..100 {
         world.propose(1, token, &[0; 20_000]);
     }
@@ -99,8 +99,8 @@ fn entries_travel_together_up_to_a_messages_size() {
 }
 
 #[test]
-fn p2_the_hard_state_stands_in_the_batch_of_its_entries() {
-    let mut world = World::led_by(1, 3);
+fn p2_the_hard_state_is_written_in_the_same_batch_as_its_entries() {
+    let mut world = TestCluster::led_by(1, 3);
     for id in 1..=3 {
         world.machine(id).disk_stalled = true;
     }
@@ -116,7 +116,7 @@ fn p2_the_hard_state_stands_in_the_batch_of_its_entries() {
 
 #[test]
 fn a_commit_index_alone_is_not_fsynced() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"x");
     world.settle();
     for id in 1..=3 {
@@ -133,7 +133,7 @@ fn a_commit_index_alone_is_not_fsynced() {
 
 #[test]
 fn a_sole_voter_does_not_campaign_while_its_entries_are_on_their_way_to_the_disk() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     let machine = world.machine(1);
     machine.disk_stalled = true;
     world.propose(1, 1, b"x");
@@ -150,7 +150,7 @@ fn a_sole_voter_does_not_campaign_while_its_entries_are_on_their_way_to_the_disk
 
 #[test]
 fn a_sole_voter_does_not_campaign_while_entries_wait_for_their_ready() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     let engine = &mut world.machine(1).engine;
     // It is the only voter in both halves of a joint configuration.
     let learner = |node_id| ConfChangeSingle { node_id, change_type: ConfChangeType::AddLearnerNode as i32 };
@@ -161,7 +161,7 @@ fn a_sole_voter_does_not_campaign_while_entries_wait_for_their_ready() {
     let mut append =
         Message { from: 2, to: 1, term: term + 1, index: last, log_term: term, entries, ..Default::default() };
     append.set_msg_type(MessageType::MsgAppend);
-    engine.step_unguarded(append);
+    engine.step_unchecked(append);
     for _ in 0..5 * ELECTION_TICKS {
         engine.handle_tick();
     }
@@ -174,8 +174,8 @@ fn a_sole_voter_does_not_campaign_while_entries_wait_for_their_ready() {
 }
 
 #[test]
-fn nothing_of_a_new_term_leaves_a_sole_voter_before_the_term_is_durable() {
-    let mut world = World::new(1);
+fn a_sole_voter_sends_nothing_before_its_new_term_is_durable() {
+    let mut world = TestCluster::new(1);
     world.machine(1).disk_stalled = true;
     // A learner makes the first Ready of the leader carry an append beside the new term and vote.
     let engine = &mut world.machine(1).engine;
@@ -201,8 +201,8 @@ fn nothing_of_a_new_term_leaves_a_sole_voter_before_the_term_is_durable() {
 }
 
 #[test]
-fn what_was_not_fsynced_is_lost_by_a_crash_and_nothing_acknowledged_is() {
-    let mut world = World::led_by(1, 3);
+fn a_crash_loses_unsynced_writes_but_no_acknowledged_command() {
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"durable on a majority");
     world.settle();
     world.machine(2).disk_stalled = true;
@@ -214,5 +214,5 @@ fn what_was_not_fsynced_is_lost_by_a_crash_and_nothing_acknowledged_is() {
     world.restart(1);
     world.elect(3);
     world.tick(4);
-    assert_eq!(world.agreed().len(), 2);
+    assert_eq!(world.agreed_payloads().len(), 2);
 }

@@ -5,8 +5,8 @@ use raft::eraftpb::MessageType;
 use super::*;
 
 #[test]
-fn a_barrier_on_any_node_stands_behind_everything_acknowledged_before() {
-    let mut world = World::led_by(1, 3);
+fn a_barrier_on_any_node_covers_every_write_acknowledged_before() {
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"x");
     world.settle();
     let index = world.machine(1).resolved[&1];
@@ -20,7 +20,7 @@ fn a_barrier_on_any_node_stands_behind_everything_acknowledged_before() {
 
 #[test]
 fn barriers_that_are_awaited_together_share_one_round() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     for round in 0..2 {
         for token in 0..100 {
             world.read(2, 100 * round + token);
@@ -39,7 +39,7 @@ fn barriers_that_are_awaited_together_share_one_round() {
 
 #[test]
 fn c6_a_barrier_without_a_leader_waits_for_one() {
-    let mut world = World::new(3);
+    let mut world = TestCluster::new(3);
     world.read(2, 50);
     world.settle();
     assert!(world.machine(2).barriers.is_empty());
@@ -50,12 +50,12 @@ fn c6_a_barrier_without_a_leader_waits_for_one() {
 
 #[test]
 fn an_isolated_leader_serves_no_reads() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.isolate(1);
     world.read(1, 50);
     world.settle();
     assert!(world.machine(1).barriers.is_empty());
-    world.machine(2).engine.handle_route_lost(1);
+    world.machine(2).engine.handle_disconnected(1);
     world.elect(2);
     world.propose(2, 9, b"unseen by the old leader");
     world.settle();
@@ -68,7 +68,7 @@ fn an_isolated_leader_serves_no_reads() {
 
 #[test]
 fn c6_an_answer_that_is_lost_is_asked_for_again() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.read(2, 50);
     world.poll(2);
     world.network.clear();
@@ -80,7 +80,7 @@ fn c6_an_answer_that_is_lost_is_asked_for_again() {
 
 #[test]
 fn a_barrier_waits_no_longer_than_its_deadline_wherever_it_is() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let now_ns = world.now.boottime_ns;
     world.isolate(2);
     world.machine(2).engine.handle_read(Reader { token: 50, deadline_ns: now_ns + 5 });

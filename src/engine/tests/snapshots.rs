@@ -9,7 +9,7 @@ fn payload(number: u64) -> Vec<u8> {
     format!("command {number}").into_bytes()
 }
 
-fn propose(world: &mut World, id: NodeId, numbers: std::ops::Range<u64>) {
+fn propose(world: &mut TestCluster, id: NodeId, numbers: std::ops::Range<u64>) {
     for number in numbers {
         world.propose(id, number, &payload(number));
         world.settle();
@@ -17,8 +17,8 @@ fn propose(world: &mut World, id: NodeId, numbers: std::ops::Range<u64>) {
 }
 
 /// A cluster led by node 1, whose node 3 lacks entries that are now only in a snapshot.
-fn behind(trail: u64) -> World {
-    let mut world = World::with(3, SnapshotPolicy { trail, ..ON_DEMAND });
+fn with_lagging_follower(trail: u64) -> TestCluster {
+    let mut world = TestCluster::with(3, SnapshotPolicy { trail, ..ON_DEMAND });
     world.elect(1);
     world.isolate(3);
     propose(&mut world, 1, 1..6);
@@ -27,15 +27,15 @@ fn behind(trail: u64) -> World {
     world
 }
 
-fn catch_up(world: &mut World) {
+fn catch_up(world: &mut TestCluster) {
     world.heal();
     world.tick(2 * ELECTION_TICKS);
 }
 
 #[test]
-fn c1_the_log_is_compacted_behind_a_snapshot_and_keeps_its_trail() {
+fn c1_the_log_is_compacted_up_to_a_snapshot_and_keeps_its_trail() {
     for trail in [0, 2, 1000] {
-        let mut world = behind(trail);
+        let mut world = with_lagging_follower(trail);
         let machine = world.machine(1);
         let status = machine.engine.status();
         assert_eq!(machine.snapshots, [(100, status.applied)]);
@@ -43,20 +43,20 @@ fn c1_the_log_is_compacted_behind_a_snapshot_and_keeps_its_trail() {
         let begin = status.applied.saturating_sub(trail).max(BOOTSTRAP.0);
         assert_eq!(status.first_index, begin + 1, "trail {trail}");
         assert_eq!(machine.state.truncated.0, begin, "and so on the disk");
-        assert_eq!(named_snapshot(&machine.state).map(|name| name.index), Some(status.applied));
+        assert_eq!(recorded_snapshot(&machine.state).map(|name| name.index), Some(status.applied));
     }
 }
 
 #[test]
 fn a_follower_that_needs_more_than_the_log_holds_gets_the_snapshot_and_what_follows() {
     for (trail, restored) in [(0, true), (1000, false)] {
-        let mut world = behind(trail);
+        let mut world = with_lagging_follower(trail);
         propose(&mut world, 1, 6..9);
         catch_up(&mut world);
-        assert_eq!(world.agreed().len(), 8, "trail {trail}");
+        assert_eq!(world.agreed_payloads().len(), 8, "trail {trail}");
         assert_eq!(!world.machine(3).restored.is_empty(), restored, "trail {trail}");
         propose(&mut world, 3, 9..10);
-        assert_eq!(world.agreed().len(), 9);
+        assert_eq!(world.agreed_payloads().len(), 9);
         assert_eq!(world.machine(1).engine.status().peers.len(), 2);
     }
 }
@@ -64,7 +64,7 @@ fn a_follower_that_needs_more_than_the_log_holds_gets_the_snapshot_and_what_foll
 #[test]
 fn a_follower_makes_its_leader_take_a_snapshot_if_none_would_help() {
     // Node 3 needs a snapshot, but the leader's snapshot does not list node 3 as a member.
-    let mut world = behind(0);
+    let mut world = with_lagging_follower(0);
     let index = world.machine(1).engine.status().snapshot_index;
     let members = ConfState { voters: vec![1, 2], ..Default::default() };
     let name = *world.machine(1).files.keys().next_back().unwrap();
@@ -72,26 +72,26 @@ fn a_follower_makes_its_leader_take_a_snapshot_if_none_would_help() {
     propose(&mut world, 1, 6..8);
     catch_up(&mut world);
     assert!(world.machine(3).restored.iter().all(|restored| *restored > index), "{:?}", world.machine(3).restored);
-    assert_eq!(world.agreed().len(), 7);
+    assert_eq!(world.agreed_payloads().len(), 7);
 }
 
 #[test]
-fn the_log_is_kept_from_a_snapshot_that_is_under_way_on() {
-    let mut world = behind(0);
+fn the_log_after_a_snapshot_is_kept_while_the_snapshot_is_sent() {
+    let mut world = with_lagging_follower(0);
     world.heal();
     // The snapshot's transfer takes longer than a follower may otherwise go without progress.
     let mut under_way = Vec::new();
     for _ in 0..70 * ELECTION_TICKS {
-        world.tick_without(3, &mut under_way);
+        world.tick_holding_snapshots(3, &mut under_way);
     }
     let index = world.machine(1).engine.status().snapshot_index;
     assert!(under_way.iter().any(|(_, _, packet)| matches!(packet, Packet::Snapshot(name, _) if name.index == index)));
     for number in 10..20 {
         propose(&mut world, 1, number..number + 1);
         world.machine(1).engine.handle_snapshot_call(100 + number, u64::MAX);
-        world.tick_without(3, &mut under_way);
-        world.tick_without(3, &mut under_way);
-        world.tick_without(3, &mut under_way);
+        world.tick_holding_snapshots(3, &mut under_way);
+        world.tick_holding_snapshots(3, &mut under_way);
+        world.tick_holding_snapshots(3, &mut under_way);
     }
     let status = world.machine(1).engine.status();
     assert!(status.snapshot_index > index + 5);
@@ -101,7 +101,7 @@ fn the_log_is_kept_from_a_snapshot_that_is_under_way_on() {
     }
     world.tick(2 * ELECTION_TICKS);
     assert_eq!(world.machine(3).restored, [index], "one was enough");
-    assert_eq!(world.agreed().len(), 15);
+    assert_eq!(world.agreed_payloads().len(), 15);
     let status = world.machine(1).engine.status();
     assert_eq!(status.first_index, status.snapshot_index + 1, "and is compacted when it is back, without a proposal");
 }
@@ -109,7 +109,7 @@ fn the_log_is_kept_from_a_snapshot_that_is_under_way_on() {
 #[test]
 fn c1_the_trail_is_bounded_in_bytes_too() {
     let one = command::HEADER_LEN as u64 + payload(1).len() as u64;
-    let mut world = World::with(1, SnapshotPolicy { bytes: 4 * one, trail: 1000, ..ON_DEMAND });
+    let mut world = TestCluster::with(1, SnapshotPolicy { bytes: 4 * one, trail: 1000, ..ON_DEMAND });
     world.elect(1);
     propose(&mut world, 1, 1..60);
     world.tick(6);
@@ -120,13 +120,13 @@ fn c1_the_trail_is_bounded_in_bytes_too() {
 }
 
 #[test]
-fn by_entries_and_by_bytes() {
+fn snapshots_are_triggered_by_entries_and_by_bytes() {
     let policies = [
         SnapshotPolicy { entries: 4, ..ON_DEMAND },
         SnapshotPolicy { bytes: 4 * (command::HEADER_LEN as u64 + payload(1).len() as u64), ..ON_DEMAND },
     ];
     for policy in policies {
-        let mut world = World::with(1, policy);
+        let mut world = TestCluster::with(1, policy);
         world.elect(1);
         propose(&mut world, 1, 1..14);
         let machine = world.machine(1);
@@ -135,7 +135,7 @@ fn by_entries_and_by_bytes() {
         assert!(indexes.windows(2).all(|pair| pair[1] - pair[0] == 4), "{indexes:?}");
         assert!(machine.engine.status().last_index - machine.engine.status().first_index <= 4);
     }
-    let mut world = World::with(1, SnapshotPolicy { possible: false, entries: 4, ..ON_DEMAND });
+    let mut world = TestCluster::with(1, SnapshotPolicy { is_supported: false, entries: 4, ..ON_DEMAND });
     world.elect(1);
     propose(&mut world, 1, 1..14);
     assert!(world.machine(1).files.is_empty(), "an application without snapshot() keeps its whole log");
@@ -146,7 +146,7 @@ fn by_entries_and_by_bytes() {
 
 #[test]
 fn c2_a_capture_carries_the_sessions_as_of_its_index_though_the_application_lags() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.isolate(3);
     propose(&mut world, 1, 1..4);
     world.machine(1).application_stalled = true;
@@ -164,12 +164,12 @@ fn c2_a_capture_carries_the_sessions_as_of_its_index_though_the_application_lags
     assert!(meta.sessions.has_applied(1, 3));
     // A node that starts from it applies later commands once.
     catch_up(&mut world);
-    assert_eq!(world.agreed().len(), 7);
+    assert_eq!(world.agreed_payloads().len(), 7);
 }
 
 #[test]
-fn s5_what_an_installed_snapshot_contains_ends_as_applied_without_result() {
-    let mut world = World::led_by(1, 3);
+fn s5_a_proposal_in_an_installed_snapshot_ends_as_applied_without_result() {
+    let mut world = TestCluster::led_by(1, 3);
     propose(&mut world, 3, 1..2);
     // The leader appends a command whose origin is cut off then.
     world.propose(3, 2, &payload(2));
@@ -188,22 +188,22 @@ fn s5_what_an_installed_snapshot_contains_ends_as_applied_without_result() {
     assert_eq!(world.machine(3).failed, [(2, Failure::AppliedWithoutResult { index })]);
     assert_eq!(world.machine(3).restored, [index]);
     assert!(world.machine(3).resolved.contains_key(&3), "it was sent again, and has its result");
-    assert_eq!(world.agreed().len(), 5);
+    assert_eq!(world.agreed_payloads().len(), 5);
 }
 
 #[test]
 fn s5_a_node_that_needs_a_snapshot_gets_the_result_of_what_it_proposes_meanwhile() {
-    let mut world = behind(0);
+    let mut world = with_lagging_follower(0);
     world.heal();
     // The snapshot is sent, and is under way while node 3 proposes.
     let mut under_way = Vec::new();
     for _ in 0..2 * ELECTION_TICKS {
-        world.tick_without(3, &mut under_way);
+        world.tick_holding_snapshots(3, &mut under_way);
     }
     assert!(under_way.iter().any(|(_, _, packet)| matches!(packet, Packet::Snapshot(..))));
     world.propose(3, 6, &payload(6));
     for _ in 0..20 * ELECTION_TICKS {
-        world.tick_without(3, &mut under_way);
+        world.tick_holding_snapshots(3, &mut under_way);
     }
     assert_eq!(world.machine(1).applied.len(), 5, "it is not in the log yet");
     for (from, to, packet) in under_way {
@@ -215,8 +215,8 @@ fn s5_a_node_that_needs_a_snapshot_gets_the_result_of_what_it_proposes_meanwhile
 }
 
 #[test]
-fn s5_what_waits_for_a_lagging_application_is_applied_without_result_when_a_snapshot_overtakes_it() {
-    let mut world = World::led_by(1, 3);
+fn s5_a_snapshot_ends_the_calls_queued_for_a_lagging_application_as_applied_without_result() {
+    let mut world = TestCluster::led_by(1, 3);
     world.machine(3).application_stalled = true;
     propose(&mut world, 3, 1..3);
     assert!(world.machine(3).resolved.is_empty());
@@ -231,13 +231,13 @@ fn s5_what_waits_for_a_lagging_application_is_applied_without_result_when_a_snap
     world.machine(3).application_stalled = false;
     world.tick(1);
     assert_eq!(world.machine(3).restored, [index]);
-    assert_eq!(world.agreed().len(), 5);
+    assert_eq!(world.agreed_payloads().len(), 5);
     assert!(!world.machine(3).engine.has_pending_calls());
 }
 
 #[test]
-fn what_a_deposed_leader_appended_in_vain_is_sent_again_when_a_snapshot_stands_for_the_next_terms_beginning() {
-    let mut world = World::led_by(3, 3);
+fn a_deposed_leader_resends_its_lost_command_after_installing_a_snapshot_of_the_next_term() {
+    let mut world = TestCluster::led_by(3, 3);
     propose(&mut world, 3, 1..3);
     world.isolate(3);
     propose(&mut world, 3, 3..4);
@@ -249,12 +249,12 @@ fn what_a_deposed_leader_appended_in_vain_is_sent_again_when_a_snapshot_stands_f
     catch_up(&mut world);
     assert!(!world.machine(3).restored.is_empty());
     assert!(world.machine(3).resolved.contains_key(&3), "{:?}", world.machine(3).failed);
-    assert_eq!(world.agreed().len(), 5);
+    assert_eq!(world.agreed_payloads().len(), 5);
 }
 
 #[test]
 fn d1_the_application_is_not_given_a_snapshot_before_its_node_has_installed_it_durably() {
-    let mut world = behind(0);
+    let mut world = with_lagging_follower(0);
     world.machine(3).disk_stalled = true;
     catch_up(&mut world);
     assert!(world.machine(3).restored.is_empty(), "a state machine that is durable itself would be ahead of its log");
@@ -267,13 +267,13 @@ fn d1_the_application_is_not_given_a_snapshot_before_its_node_has_installed_it_d
     world.restart(3);
     world.tick(2 * ELECTION_TICKS);
     assert_eq!(world.machine(3).restored, [name.index]);
-    assert_eq!(world.agreed().len(), 5);
+    assert_eq!(world.agreed_payloads().len(), 5);
 }
 
 #[test]
 fn a_node_does_not_campaign_before_what_it_installs_is_durable() {
     // raft-rs would look in the log for entries that are only in the snapshot, and panic.
-    let mut world = behind(0);
+    let mut world = with_lagging_follower(0);
     world.machine(3).disk_stalled = true;
     catch_up(&mut world);
     assert!(world.machine(3).unsynced.iter().any(|persist| persist.snapshot.is_some()));
@@ -283,16 +283,16 @@ fn a_node_does_not_campaign_before_what_it_installs_is_durable() {
     assert_eq!(leader, Some(1));
     let mut hand_over = Message { from: 1, to: 3, term, ..Default::default() };
     hand_over.set_msg_type(raft::eraftpb::MessageType::MsgTimeoutNow);
-    assert_eq!(world.machine(3).engine.handle_message(1, hand_over), Err(Refused::Installing));
+    assert_eq!(world.machine(3).engine.handle_message(1, hand_over), Err(DropReason::CannotCampaign));
     world.machine(3).disk_stalled = false;
     catch_up(&mut world);
-    assert_eq!(world.agreed().len(), 5);
+    assert_eq!(world.agreed_payloads().len(), 5);
 }
 
 #[test]
 fn of_two_snapshots_that_arrive_together_the_later_one_is_installed_in_either_order() {
     for newest_first in [true, false] {
-        let mut world = behind(0);
+        let mut world = with_lagging_follower(0);
         propose(&mut world, 1, 6..9);
         world.machine(1).engine.handle_snapshot_call(101, u64::MAX);
         world.tick(3);
@@ -316,13 +316,13 @@ fn of_two_snapshots_that_arrive_together_the_later_one_is_installed_in_either_or
         world.settle();
         assert_eq!(world.machine(3).restored, [newest]);
         catch_up(&mut world);
-        assert_eq!(world.agreed().len(), 8);
+        assert_eq!(world.agreed_payloads().len(), 8);
     }
 }
 
 #[test]
 fn d1_a_vote_survives_an_install() {
-    let mut world = behind(0);
+    let mut world = with_lagging_follower(0);
     catch_up(&mut world);
     let voted = world.machine(3).engine.raw.store().hard_state.clone();
     assert_eq!(world.machine(3).state.hard_state, voted, "the disk holds what raft-rs believes");
@@ -331,19 +331,19 @@ fn d1_a_vote_survives_an_install() {
 
 #[test]
 fn c4_a_restart_goes_on_from_the_snapshot_and_replays_what_follows() {
-    let mut world = behind(0);
+    let mut world = with_lagging_follower(0);
     propose(&mut world, 1, 6..9);
     for id in [1, 2] {
         world.restart(id);
     }
     catch_up(&mut world);
-    assert_eq!(world.agreed().len(), 8);
+    assert_eq!(world.agreed_payloads().len(), 8);
     assert_eq!(world.machine(1).restored.len(), 1, "the application is given the snapshot first");
 }
 
 #[test]
-fn a_second_copy_of_a_command_from_before_the_snapshot_is_skipped_behind_it() {
-    let mut world = World::led_by(1, 3);
+fn a_second_copy_of_a_command_in_the_snapshot_is_skipped() {
+    let mut world = TestCluster::led_by(1, 3);
     world.propose(2, 1, &payload(1));
     world.poll(2);
     let (_, _, forwarded) = world.network.pop_front().unwrap();
@@ -357,14 +357,14 @@ fn a_second_copy_of_a_command_from_before_the_snapshot_is_skipped_behind_it() {
     assert!(world.machine(1).engine.handle_forwarded(2, copy));
     world.settle();
     catch_up(&mut world);
-    assert_eq!(world.agreed(), [payload(1)]);
+    assert_eq!(world.agreed_payloads(), [payload(1)]);
     assert!(!world.machine(3).restored.is_empty());
     assert_eq!(world.machine(3).engine.status().duplicates_skipped, 1);
 }
 
 #[test]
-fn c5_a_reader_behind_the_log_gets_the_logs_beginning() {
-    let mut world = behind(1);
+fn c5_a_read_of_compacted_entries_returns_the_logs_beginning() {
+    let mut world = with_lagging_follower(1);
     let engine = &world.machine(1).engine;
     let begin = engine.status().first_index - 1;
     assert_eq!(engine.read_applied(begin - 1, 1 << 20).unwrap().unwrap_err(), begin);
@@ -374,7 +374,7 @@ fn c5_a_reader_behind_the_log_gets_the_logs_beginning() {
 
 #[test]
 fn a_failed_snapshot_is_reported_and_another_one_is_taken_later() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     propose(&mut world, 1, 1..3);
     world.machine(1).captures_stalled = true;
     world.machine(1).engine.handle_snapshot_call(100, u64::MAX);
@@ -391,7 +391,7 @@ fn a_failed_snapshot_is_reported_and_another_one_is_taken_later() {
 
 #[test]
 fn a_call_gets_a_snapshot_of_what_it_had_seen_or_later() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     propose(&mut world, 1, 1..3);
     world.machine(1).captures_stalled = true;
     world.machine(1).engine.handle_snapshot_call(100, u64::MAX);
@@ -416,8 +416,8 @@ fn a_call_gets_a_snapshot_of_what_it_had_seen_or_later() {
 }
 
 #[test]
-fn an_older_capture_that_ends_behind_an_install_changes_nothing() {
-    let mut world = World::led_by(1, 3);
+fn an_older_snapshot_that_finishes_after_an_install_changes_nothing() {
+    let mut world = TestCluster::led_by(1, 3);
     propose(&mut world, 1, 1..3);
     world.machine(3).captures_stalled = true;
     world.machine(3).engine.handle_snapshot_call(100, u64::MAX);
@@ -432,13 +432,13 @@ fn an_older_capture_that_ends_behind_an_install_changes_nothing() {
     world.machine(3).captures_stalled = false;
     world.tick(1);
     assert_eq!(world.machine(3).engine.status().snapshot_index, installed);
-    assert_eq!(named_snapshot(&world.machine(3).state).map(|name| name.index), Some(installed));
-    assert_eq!(world.agreed().len(), 5);
+    assert_eq!(recorded_snapshot(&world.machine(3).state).map(|name| name.index), Some(installed));
+    assert_eq!(world.agreed_payloads().len(), 5);
 }
 
 #[test]
 fn c1_a_snapshot_of_the_last_application_removes_nothing_that_a_new_one_needs() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     propose(&mut world, 1, 1..6);
     world.machine(1).captures_stalled = true;
     world.machine(1).engine.handle_snapshot_call(100, u64::MAX);
@@ -461,8 +461,8 @@ fn c1_a_snapshot_of_the_last_application_removes_nothing_that_a_new_one_needs() 
 }
 
 #[test]
-fn d2_a_durable_state_machine_is_handed_only_what_it_has_not() {
-    let mut world = World::led_by(1, 3);
+fn d2_a_durable_state_machine_gets_only_the_entries_that_it_lacks() {
+    let mut world = TestCluster::led_by(1, 3);
     propose(&mut world, 1, 1..5);
     let (index, ..) = *world.machine(2).applied.last().unwrap();
     let term = world.machine(2).engine.raw.store().term(index).unwrap();
@@ -473,24 +473,24 @@ fn d2_a_durable_state_machine_is_handed_only_what_it_has_not() {
     world.restart_with(2, Some((index, term)));
     assert_eq!(world.machine(2).engine.status().commit, index);
     catch_up(&mut world);
-    assert_eq!(world.agreed().len(), 6, "nothing is applied again, nothing is missing");
+    assert_eq!(world.agreed_payloads().len(), 6, "nothing is applied again, nothing is missing");
     let leaders = [1, 2, 3].map(|id| world.machine(id).engine.leader());
     assert!(leaders.windows(2).all(|pair| pair[0] == pair[1]));
     // Sessions were rebuilt meanwhile.
     #[cfg(feature = "sim")]
     assert_eq!(world.machine(2).engine.digest(), world.machine(1).engine.digest());
     propose(&mut world, 2, 7..8);
-    assert_eq!(world.agreed().len(), 7);
+    assert_eq!(world.agreed_payloads().len(), 7);
 }
 
 #[test]
 fn d2_a_state_machine_of_another_log_is_refused() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     propose(&mut world, 1, 1..5);
     let machine = world.machines.remove(&1).unwrap();
     let last = machine.state.last_index;
     let refused = |durable| {
-        let opening = Opening { durable: Some(durable), ..opening(machine.state.clone()) };
+        let opening = InitialState { durable: Some(durable), ..opening(machine.state.clone()) };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         Engine::new(&settings(1, 2, &[1]), opening, machine.disk.reader.clone(), &logger).err().map(|e| e.to_string())
     };
@@ -502,7 +502,7 @@ fn d2_a_state_machine_of_another_log_is_refused() {
 
 #[test]
 fn d2_a_state_machine_behind_the_snapshot_is_given_the_snapshot() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     propose(&mut world, 1, 1..5);
     let (early, ..) = world.machine(1).applied[0];
     let term = world.machine(1).engine.raw.store().term(early).unwrap();
@@ -513,11 +513,11 @@ fn d2_a_state_machine_behind_the_snapshot_is_given_the_snapshot() {
     world.restart_with(1, Some((early, term)));
     world.tick(2 * ELECTION_TICKS);
     assert_eq!(world.machine(1).restored, [index]);
-    assert_eq!(world.agreed().len(), 4);
+    assert_eq!(world.agreed_payloads().len(), 4);
 }
 
 #[test]
-fn a_log_that_begins_behind_its_snapshot_is_refused() {
+fn a_compacted_log_without_a_snapshot_is_refused() {
     let mut state = bootstrap();
     (state.truncated, state.last_index, state.hard_state.commit) = ((9, 3), 9, 9);
     let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -527,7 +527,7 @@ fn a_log_that_begins_behind_its_snapshot_is_refused() {
 
 #[test]
 fn a_snapshot_that_is_not_what_its_message_says_is_refused() {
-    let mut world = behind(0);
+    let mut world = with_lagging_follower(0);
     let (name, file) = world.machine(1).files.last_key_value().map(|(name, file)| (*name, file.clone())).unwrap();
     let meta = snapshot::Meta::decode(&file.0).unwrap();
     let term = world.machine(1).engine.status().term;
@@ -539,8 +539,8 @@ fn a_snapshot_that_is_not_what_its_message_says_is_refused() {
         metadata.set_conf_state(meta.conf_state.clone());
         message
     };
-    type Spoil = Box<dyn Fn(&mut Message, &mut snapshot::Meta)>;
-    let bad: [(&str, Spoil); 8] = [
+    type Corrupt = Box<dyn Fn(&mut Message, &mut snapshot::Meta)>;
+    let bad: [(&str, Corrupt); 8] = [
         ("another sender", Box::new(|message, _| message.from = 2)),
         ("another receiver", Box::new(|message, _| message.to = 2)),
         ("another type", Box::new(|message, _| message.set_msg_type(raft::eraftpb::MessageType::MsgHeartbeat))),
@@ -556,9 +556,9 @@ fn a_snapshot_that_is_not_what_its_message_says_is_refused() {
             }),
         ),
     ];
-    for (what, spoil) in bad {
+    for (what, corrupt) in bad {
         let (mut message, mut meta) = (good(), meta.clone());
-        spoil(&mut message, &mut meta);
+        corrupt(&mut message, &mut meta);
         let engine = &mut world.machine(3).engine;
         assert!(engine.handle_snapshot(1, message, name, meta).is_err(), "{what}");
     }

@@ -30,7 +30,7 @@ fn a_log_that_ends_before_what_was_committed_is_refused() {
 #[test]
 fn an_entry_of_another_type_stops_the_node_though_it_is_empty() {
     for entry_type in [EntryType::EntryConfChange as i32] {
-        let mut world = World::led_by(2, 3);
+        let mut world = TestCluster::led_by(2, 3);
         let status = world.machine(1).engine.status();
         let (term, index) = (status.term, status.last_index + 1);
         let entries = vec![Entry { index, term, entry_type, ..Default::default() }];
@@ -55,15 +55,15 @@ fn an_entry_of_another_type_stops_the_node_though_it_is_empty() {
 }
 
 /// A log that records how much of it was read at once.
-struct Measured {
+struct MeasuredReader {
     reader: Arc<dyn LogReader>,
-    most: AtomicUsize,
+    largest_read: AtomicUsize,
 }
 
-impl LogReader for Measured {
+impl LogReader for MeasuredReader {
     fn entries(&self, group: GroupId, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StorageError> {
         let entries = self.reader.entries(group, low, high, max_bytes)?;
-        self.most.fetch_max(entries.iter().map(|entry| entry.data.len()).sum(), Ordering::Relaxed);
+        self.largest_read.fetch_max(entries.iter().map(|entry| entry.data.len()).sum(), Ordering::Relaxed);
         Ok(entries)
     }
 }
@@ -71,7 +71,7 @@ impl LogReader for Measured {
 /// As when a whole cluster is started again.
 #[test]
 fn a_leader_is_elected_however_much_of_the_log_is_not_applied() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     for token in 0..160 {
         world.propose(1, token, &[0; 64 << 10]);
     }
@@ -107,13 +107,13 @@ fn a_leader_is_elected_however_much_of_the_log_is_not_applied() {
     let machine = world.machine(2);
     assert!(matches!(machine.barriers[..], [(1000, index)] if index > end), "{:?}", machine.barriers);
     assert_eq!(machine.applied.last().map(|(_, payload, _)| payload.as_slice()), Some(&b"next"[..]));
-    assert_eq!(world.agreed().len(), 161);
+    assert_eq!(world.agreed_payloads().len(), 161);
 }
 
 /// raft-rs asks for everything that is committed and not applied before it campaigns.
 #[test]
 fn a_long_log_is_never_read_at_once() {
-    let mut world = World::led_by(1, 1);
+    let mut world = TestCluster::led_by(1, 1);
     for token in 0..80 {
         world.propose(1, token, &[0; 64 << 10]);
     }
@@ -121,7 +121,7 @@ fn a_long_log_is_never_read_at_once() {
     // A tick writes the commit index to the log.
     world.tick(1);
     let machine = world.machine(1);
-    let log = Arc::new(Measured { reader: machine.disk.reader.clone(), most: AtomicUsize::new(0) });
+    let log = Arc::new(MeasuredReader { reader: machine.disk.reader.clone(), largest_read: AtomicUsize::new(0) });
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let start =
         || Engine::new(&settings(1, 2, &[1, 2, 3]), opening(machine.state.clone()), log.clone(), &logger).unwrap();
@@ -130,19 +130,19 @@ fn a_long_log_is_never_read_at_once() {
     for _ in 0..2 * ELECTION_TICKS {
         engine.handle_tick();
     }
-    assert_eq!((engine.status().role, log.most.load(Ordering::Relaxed)), ("pre-candidate", 0));
+    assert_eq!((engine.status().role, log.largest_read.load(Ordering::Relaxed)), ("pre-candidate", 0));
 
     // raft-rs campaigns in this way when the leader transfers leadership to this node.
     let mut engine = start();
     engine.raw.campaign().unwrap();
     assert_eq!(engine.status().role, "follower");
-    let most = log.most.load(Ordering::Relaxed);
-    assert!((1..=1 << 20).contains(&most), "{most} bytes were read at once");
+    let largest_read = log.largest_read.load(Ordering::Relaxed);
+    assert!((1..=1 << 20).contains(&largest_read), "{largest_read} bytes were read at once");
 }
 
 #[test]
-fn a_long_log_is_gone_through_in_pieces_and_its_beginning_handed_out_meanwhile() {
-    let mut world = World::led_by(1, 1);
+fn a_long_log_is_replayed_in_steps_and_delivered_meanwhile() {
+    let mut world = TestCluster::led_by(1, 1);
     for token in 0..40 {
         world.propose(1, token, &[0; 64 << 10]);
     }
@@ -157,7 +157,7 @@ fn a_long_log_is_gone_through_in_pieces_and_its_beginning_handed_out_meanwhile()
     let mut engine = Engine::new(&settings(1, 2, &[1]), opening, machine.disk.reader.clone(), &logger).unwrap();
     engine.poll(now).unwrap();
     assert!(engine.has_more() && engine.status().applied < end / 2, "{:?}", engine.status());
-    assert!(matches!(engine.hand_out(1), Ok(Some(HandOut::Apply(_)))));
+    assert!(matches!(engine.next_application_step(1), Ok(Some(ApplicationStep::Apply(_)))));
     while engine.has_more() {
         engine.poll(now).unwrap();
     }

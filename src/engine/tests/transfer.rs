@@ -6,11 +6,11 @@ use raft::eraftpb::MessageType;
 use super::membership::Change;
 use super::*;
 
-fn transfer(world: &mut World, id: NodeId, token: Token, to: Option<NodeId>) {
+fn transfer(world: &mut TestCluster, id: NodeId, token: Token, to: Option<NodeId>) {
     world.machine(id).engine.handle_transfer(token, to, u64::MAX);
 }
 
-fn reason_of(world: &mut World, id: NodeId, token: Token) -> String {
+fn reason_of(world: &mut TestCluster, id: NodeId, token: Token) -> String {
     let failed = world.machine(id).failed.iter().filter(|(failed, _)| *failed == token).collect::<Vec<_>>();
     match failed[..] {
         [(_, Failure::Transfer { reason } | Failure::TimedOutUnsent { reason })] => reason.clone(),
@@ -20,7 +20,7 @@ fn reason_of(world: &mut World, id: NodeId, token: Token) -> String {
 
 #[test]
 fn leadership_goes_to_the_named_node() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     let term = world.machine(1).leadership.term;
     transfer(&mut world, 1, 7, Some(3));
@@ -33,12 +33,12 @@ fn leadership_goes_to_the_named_node() {
 
 #[test]
 fn without_a_name_the_furthest_reachable_follower_takes_over() {
-    let mut world = World::led_by(1, 5);
+    let mut world = TestCluster::led_by(1, 5);
     world.tick(2);
     // Node 5 is connected and hangs, node 4 is not connected, node 3 has a slow disk.
     world.isolate(5);
     world.isolate(4);
-    world.machine(1).engine.handle_route_lost(4);
+    world.machine(1).engine.handle_disconnected(4);
     world.machine(3).disk_stalled = true;
     world.tick(ELECTION_TICKS);
     for token in 1..=10 {
@@ -54,7 +54,7 @@ fn without_a_name_the_furthest_reachable_follower_takes_over() {
 
 #[test]
 fn a_call_ends_when_its_target_loses_its_vote_meanwhile() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     world.machine(3).disk_stalled = true;
     world.propose(1, 1, b"x");
@@ -68,14 +68,14 @@ fn a_call_ends_when_its_target_loses_its_vote_meanwhile() {
 
 #[test]
 fn calls_that_cannot_succeed_end_at_once_with_what_to_do() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     transfer(&mut world, 2, 1, Some(3));
     transfer(&mut world, 1, 2, Some(9));
     transfer(&mut world, 1, 3, Some(1));
-    world.machine(1).engine.handle_route_lost(2);
+    world.machine(1).engine.handle_disconnected(2);
     transfer(&mut world, 1, 4, Some(2));
-    world.machine(1).engine.handle_route_lost(3);
+    world.machine(1).engine.handle_disconnected(3);
     transfer(&mut world, 1, 5, None);
     world.poll(1);
     world.poll(2);
@@ -86,11 +86,11 @@ fn calls_that_cannot_succeed_end_at_once_with_what_to_do() {
     assert!(reason_of(&mut world, 1, 5).contains("no other voting member is connected"));
     assert!(!world.machine(1).engine.has_pending_calls());
 
-    let mut alone = World::led_by(1, 1);
+    let mut alone = TestCluster::led_by(1, 1);
     transfer(&mut alone, 1, 1, None);
     alone.poll(1);
     assert!(reason_of(&mut alone, 1, 1).contains("the only voting member"));
-    let mut leaderless = World::new(3);
+    let mut leaderless = TestCluster::new(3);
     transfer(&mut leaderless, 1, 1, None);
     leaderless.poll(1);
     assert!(reason_of(&mut leaderless, 1, 1).contains("knows of no leader"));
@@ -98,7 +98,7 @@ fn calls_that_cannot_succeed_end_at_once_with_what_to_do() {
 
 #[test]
 fn a_second_call_joins_the_first_unless_it_names_another_node() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     transfer(&mut world, 1, 1, None);
     transfer(&mut world, 1, 2, Some(3));
@@ -112,7 +112,7 @@ fn a_second_call_joins_the_first_unless_it_names_another_node() {
 /// raft-rs would begin at once, and take no proposals until the target has caught up.
 #[test]
 fn a_leader_takes_proposals_while_its_target_is_behind() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.machine(3).disk_stalled = true;
     world.propose(1, 1, b"x");
     world.settle();
@@ -134,7 +134,7 @@ fn a_leader_takes_proposals_while_its_target_is_behind() {
 
 #[test]
 fn proposals_that_are_dropped_meanwhile_are_made_again_and_none_fails() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     transfer(&mut world, 1, 7, Some(3));
     world.poll(1);
@@ -148,13 +148,13 @@ fn proposals_that_are_dropped_meanwhile_are_made_again_and_none_fails() {
         assert_eq!(world.machine(id).resolved.len(), 1, "node {id}");
         assert!(world.machine(id).failed.is_empty());
     }
-    assert_eq!(world.agreed().len(), 3);
+    assert_eq!(world.agreed_payloads().len(), 3);
 }
 
 /// raft-rs gives up after an election timeout, without reporting it.
 #[test]
 fn a_target_that_does_not_take_over_is_given_up_and_the_call_fails() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     world.cut.extend([(1, 3)]);
     transfer(&mut world, 1, 7, Some(3));
@@ -171,7 +171,7 @@ fn a_target_that_does_not_take_over_is_given_up_and_the_call_fails() {
 
 #[test]
 fn a_call_ends_at_its_deadline_and_the_leader_takes_proposals_again() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     world.cut.extend([(1, 3)]);
     let deadline_ns = world.now.boottime_ns + 10;
@@ -202,7 +202,7 @@ fn a_call_ends_at_its_deadline_and_the_leader_takes_proposals_again() {
 
 #[test]
 fn a_connection_that_is_replaced_meanwhile_costs_no_election_timeout() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     transfer(&mut world, 1, 7, Some(3));
     world.poll(1);
@@ -211,7 +211,7 @@ fn a_connection_that_is_replaced_meanwhile_costs_no_election_timeout() {
     }));
     // The TimeoutNow message is lost.
     world.network.clear();
-    world.machine(1).engine.handle_route(3);
+    world.machine(1).engine.handle_connected(3);
     world.settle();
     world.tick(4);
     assert_eq!(world.machine(1).transferred, [(7, 3)]);
@@ -219,14 +219,14 @@ fn a_connection_that_is_replaced_meanwhile_costs_no_election_timeout() {
     transfer(&mut world, 3, 8, Some(2));
     world.poll(3);
     world.network.clear();
-    world.machine(3).engine.handle_route_lost(2);
+    world.machine(3).engine.handle_disconnected(2);
     world.settle();
     assert!(reason_of(&mut world, 3, 8).contains("node 2 is not connected"));
 }
 
 #[test]
 fn any_election_winner_ends_the_call() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.machine(3).disk_stalled = true;
     world.propose(1, 1, b"x");
     world.settle();
@@ -244,8 +244,8 @@ fn any_election_winner_ends_the_call() {
 
 /// The target ignores the request while it has yet to apply a membership change.
 #[test]
-fn nothing_begins_while_a_membership_change_may_be_unapplied() {
-    let mut world = World::led_by(1, 3);
+fn no_transfer_begins_while_a_membership_change_may_be_unapplied() {
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     let applied = world.machine(1).engine.raw.raft.raft_log.applied;
     world.machine(1).engine.raw.raft.pending_conf_index = applied + 1;
@@ -261,31 +261,31 @@ fn nothing_begins_while_a_membership_change_may_be_unapplied() {
 /// In raft-rs, a follower forwards `MsgTransferLeader` to the leader under the original sender's id, and can panic.
 #[test]
 fn a_transfer_is_never_asked_for_from_the_network() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let term = world.machine(1).leadership.term;
     for to in 1..=3 {
         let from = to % 3 + 1;
         let mut message = Message { from, to, term, ..Default::default() };
         message.set_msg_type(MessageType::MsgTransferLeader);
-        assert_eq!(world.machine(to).engine.handle_message(from, message), Err(Refused::Type));
+        assert_eq!(world.machine(to).engine.handle_message(from, message), Err(DropReason::Type));
     }
 }
 
 #[test]
 fn only_the_leader_may_send_timeout_now() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     let term = world.machine(1).leadership.term;
     let mut message = Message { from: 2, to: 3, term, ..Default::default() };
     message.set_msg_type(MessageType::MsgTimeoutNow);
-    assert_eq!(world.machine(3).engine.handle_message(2, message), Err(Refused::Field));
+    assert_eq!(world.machine(3).engine.handle_message(2, message), Err(DropReason::Field));
 }
 
 #[test]
 fn a_leader_that_leaves_hands_over_first() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     let deadline_ns = world.now.boottime_ns + 1_000_000_000;
-    world.machine(1).engine.handle_leaving(deadline_ns);
+    world.machine(1).engine.prepare_to_close(deadline_ns);
     world.propose(1, 1, b"x");
     world.poll(1);
     assert!(world.machine(1).engine.has_pending_calls());
@@ -304,10 +304,10 @@ fn a_leader_that_leaves_hands_over_first() {
 
 #[test]
 fn nodes_that_close_together_leave_leadership_to_the_one_that_stays() {
-    let mut world = World::led_by(3, 3);
+    let mut world = TestCluster::led_by(3, 3);
     world.tick(2);
     let term = world.machine(1).leadership.term;
-    [2, 3].iter().for_each(|id| world.machine(*id).engine.handle_leaving(u64::MAX));
+    [2, 3].iter().for_each(|id| world.machine(*id).engine.prepare_to_close(u64::MAX));
     world.tick(6);
     let leadership = world.machine(1).leadership;
     assert_eq!(leadership.leader, Some(1));
@@ -315,31 +315,31 @@ fn nodes_that_close_together_leave_leadership_to_the_one_that_stays() {
 }
 
 #[test]
-fn a_node_that_cannot_hand_over_leaves_all_the_same() {
-    let mut alone = World::led_by(1, 1);
-    alone.machine(1).engine.handle_leaving(u64::MAX);
+fn a_node_that_cannot_transfer_leadership_still_closes() {
+    let mut alone = TestCluster::led_by(1, 1);
+    alone.machine(1).engine.prepare_to_close(u64::MAX);
     alone.settle();
     assert!(!alone.machine(1).engine.has_pending_calls());
 
-    let mut follower = World::led_by(1, 3);
-    follower.machine(2).engine.handle_leaving(u64::MAX);
+    let mut follower = TestCluster::led_by(1, 3);
+    follower.machine(2).engine.prepare_to_close(u64::MAX);
     follower.settle();
     assert!(!follower.machine(2).engine.has_pending_calls());
 
-    let mut cut_off = World::led_by(1, 3);
+    let mut cut_off = TestCluster::led_by(1, 3);
     for peer in [2, 3] {
-        cut_off.machine(1).engine.handle_route_lost(peer);
+        cut_off.machine(1).engine.handle_disconnected(peer);
     }
-    cut_off.machine(1).engine.handle_leaving(u64::MAX);
+    cut_off.machine(1).engine.prepare_to_close(u64::MAX);
     cut_off.settle();
     assert!(!cut_off.machine(1).engine.has_pending_calls());
 
     // If the other nodes are connected but hang, a closing leader waits only until its deadline.
-    let mut held_up = World::led_by(1, 3);
+    let mut held_up = TestCluster::led_by(1, 3);
     held_up.tick(2);
     held_up.isolate(1);
     let deadline_ns = held_up.now.boottime_ns + 10;
-    held_up.machine(1).engine.handle_leaving(deadline_ns);
+    held_up.machine(1).engine.prepare_to_close(deadline_ns);
     held_up.settle();
     assert!(held_up.machine(1).engine.has_pending_calls());
     held_up.now.boottime_ns = deadline_ns;
@@ -349,7 +349,7 @@ fn a_node_that_cannot_hand_over_leaves_all_the_same() {
 
 #[test]
 fn a_node_that_closes_ends_its_calls() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.machine(3).disk_stalled = true;
     world.propose(1, 1, b"x");
     world.settle();
@@ -363,7 +363,7 @@ fn a_node_that_closes_ends_its_calls() {
 /// raft-rs never confirms a read that was under way when leadership went elsewhere.
 #[test]
 fn reads_go_on_under_the_next_leader() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     transfer(&mut world, 1, 7, Some(3));
     for id in 1..=3 {
@@ -377,7 +377,7 @@ fn reads_go_on_under_the_next_leader() {
 
 #[test]
 fn a_former_leaders_refusal_does_not_hold_up_what_the_next_one_takes() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     world.propose(2, 8, b"x");
     world.poll(2);
@@ -398,7 +398,7 @@ fn a_former_leaders_refusal_does_not_hold_up_what_the_next_one_takes() {
 
 #[test]
 fn the_target_of_a_call_that_has_ended_blocks_no_other_transfer() {
-    let mut world = World::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 3);
     world.tick(2);
     world.machine(3).disk_stalled = true;
     world.propose(1, 6, b"x");

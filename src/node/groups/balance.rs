@@ -14,13 +14,13 @@ const ROUND: Duration = Duration::from_secs(1);
 const ROUNDS_PER_TRANSFER: u32 = 3;
 
 /// A group with less load counts as idle. All loads are in the unit of [`super::load::Load::per_s`].
-const BUSY: f64 = 1.0;
+const BUSY_LOAD_MIN: f64 = 1.0;
 
 /// Smaller differences between two nodes do not matter.
 const LOAD_MARGIN: f64 = 10.0;
 
 /// A group whose leadership this node may transfer.
-pub struct Candidate {
+pub struct TransferCandidate {
     pub group: GroupId,
     pub load: f64,
     /// The other voters that are connected.
@@ -29,33 +29,33 @@ pub struct Candidate {
 
 /// What this node knows of the load of the leaders on each node.
 #[derive(Debug, Default)]
-pub struct Balance {
+pub struct LeaderBalancer {
     /// The groups that have had something to do lately. Only they are measured, so the others cost nothing.
     busy: BTreeSet<GroupId>,
-    /// When this node has measured for long enough; `None` before its first round.
-    warm_at: Option<Duration>,
+    /// When the warm-up ends, and this node begins to report its load; `None` before its first round.
+    warm_up_ends_at: Option<Duration>,
     next_round: Duration,
     rounds: u32,
     /// The load of the groups that this node leads.
-    own: f64,
-    /// The value of `own` that was last reported to the peers; `None` before the first report.
+    own_load: f64,
+    /// The value of `own_load` that was last reported to the peers; `None` before the first report.
     reported: Option<u64>,
     /// The load that each peer has reported. Peers without a report are missing.
     peers: BTreeMap<NodeId, f64>,
     /// The load that this node has transferred to each peer since that peer's last report. A transfer can fail, so
     /// this is cleared before the next transfer.
-    given: BTreeMap<NodeId, f64>,
+    transferred_load: BTreeMap<NodeId, f64>,
     /// How many times this node has let busier nodes transfer first.
-    waited: usize,
+    skipped_choices: usize,
 }
 
-impl Balance {
+impl LeaderBalancer {
     /// A group has applied commands.
     pub fn note_work(&mut self, group: GroupId) {
         self.busy.insert(group);
     }
 
-    /// Whether the next round is due, which [`Self::measure`] begins.
+    /// Whether it is time to begin the next round with [`Self::measure`].
     pub fn is_due(&self, now: Duration) -> bool {
         now >= self.next_round
     }
@@ -70,38 +70,38 @@ impl Balance {
     ) -> Option<u64> {
         self.next_round = now + ROUND;
         self.rounds = self.rounds.wrapping_add(1);
-        let mut own = 0.0;
+        let mut own_load = 0.0;
         self.busy.retain(|group| {
             let Some((load, leads)) = load_of(*group) else { return false };
-            own += if leads { load } else { 0.0 };
-            load >= BUSY / 2.0
+            own_load += if leads { load } else { 0.0 };
+            load >= BUSY_LOAD_MIN / 2.0
         });
-        self.own = own;
+        self.own_load = own_load;
         if self.may_choose() {
-            self.given.clear();
+            self.transferred_load.clear();
         }
-        if now < *self.warm_at.get_or_insert(now + warm_up) {
+        if now < *self.warm_up_ends_at.get_or_insert(now + warm_up) {
             return None;
         }
-        let (new, old) = (own.round() as u64, self.reported);
-        let is_news = old.is_none_or(|old| new.abs_diff(old) > old / 16 + 1);
-        is_news.then(|| *self.reported.insert(new))
+        let (new, old) = (own_load.round() as u64, self.reported);
+        let has_changed = old.is_none_or(|old| new.abs_diff(old) > old / 16 + 1);
+        has_changed.then(|| *self.reported.insert(new))
     }
 
-    /// What this node has reported to its peers. A peer that connects has to learn it.
-    pub fn reported(&self) -> Option<u64> {
+    /// The load that this node last reported. It is also sent to each peer that connects.
+    pub fn reported_load(&self) -> Option<u64> {
         self.reported
     }
 
     /// A peer has reported the load of the groups that it leads.
-    pub fn learn(&mut self, peer: NodeId, load: u64) {
+    pub fn set_peer_load(&mut self, peer: NodeId, load: u64) {
         self.peers.insert(peer, load as f64);
-        self.given.remove(&peer);
+        self.transferred_load.remove(&peer);
     }
 
     /// The connection to a peer is lost. When the peer returns, it may have a different load, or run an older release
     /// that reports none.
-    pub fn forget(&mut self, peer: NodeId) {
+    pub fn forget_peer(&mut self, peer: NodeId) {
         self.peers.remove(&peer);
     }
 
@@ -111,27 +111,29 @@ impl Balance {
 
     /// A peer's reported load, plus what this node has transferred to it since; `None` without a report.
     fn load_of(&self, peer: NodeId) -> Option<f64> {
-        Some(self.peers.get(&peer)? + self.given.get(&peer).unwrap_or(&0.0))
+        Some(self.peers.get(&peer)? + self.transferred_load.get(&peer).unwrap_or(&0.0))
     }
 
     /// The groups to choose from in this round.
-    pub fn busy(&self) -> impl Iterator<Item = GroupId> + '_ {
-        let has_choice = self.may_choose() && self.peers.values().any(|theirs| outweighs(self.own, *theirs));
+    pub fn transferable_groups(&self) -> impl Iterator<Item = GroupId> + '_ {
+        let has_choice =
+            self.may_choose() && self.peers.values().any(|peer_load| is_much_busier(self.own_load, *peer_load));
         self.busy.iter().copied().filter(move |_| has_choice)
     }
 
     /// Returns the group to transfer in this round, and its next leader: the choice that best evens out the loads of
     /// the two nodes. Returns `None` unless a transfer clearly lowers this node's load.
-    pub fn choose(&mut self, me: NodeId, candidates: &[Candidate]) -> Option<(GroupId, NodeId)> {
+    pub fn choose(&mut self, me: NodeId, candidates: &[TransferCandidate]) -> Option<(GroupId, NodeId)> {
         if !self.may_choose() {
             return None;
         }
         let mut best: Option<(f64, GroupId, NodeId)> = None;
-        for Candidate { group, load, voters } in candidates {
-            for (to, theirs) in voters.iter().filter_map(|to| Some((*to, self.load_of(*to)?))) {
-                let gap = self.own - theirs;
+        for TransferCandidate { group, load, voters } in candidates {
+            for (to, peer_load) in voters.iter().filter_map(|to| Some((*to, self.load_of(*to)?))) {
+                let gap = self.own_load - peer_load;
                 // The other node must not become nearly as busy as this one was: it would transfer the group again.
-                let helps = outweighs(self.own, theirs) && *load >= self.own / 32.0 && *load <= gap * 0.75;
+                let helps =
+                    is_much_busier(self.own_load, peer_load) && *load >= self.own_load / 32.0 && *load <= gap * 0.75;
                 let gain = load * (gap - load);
                 if helps && best.is_none_or(|(most, ..)| gain > most) {
                     best = Some((gain, *group, to));
@@ -139,40 +141,42 @@ impl Balance {
             }
         }
         let Some((_, group, to)) = best else {
-            self.waited = 0;
+            self.skipped_choices = 0;
             return None;
         };
         // If all nodes chose the same idle node at once, it would become the busiest. So busier nodes transfer first.
         // They may have no group that is worth transferring, so this node skips only one choice for each of them.
-        let theirs = self.load_of(to).unwrap_or_default();
-        let is_first = |(id, load): &(&NodeId, &f64)| **load > self.own || **load == self.own && **id < me;
-        let before = self.peers.iter().filter(|it| outweighs(*it.1, theirs) && is_first(it)).count();
-        if self.waited < before {
-            self.waited += 1;
+        let peer_load = self.load_of(to).unwrap_or_default();
+        let is_first = |(id, load): &(&NodeId, &f64)| **load > self.own_load || **load == self.own_load && **id < me;
+        let busier_peers = self.peers.iter().filter(|it| is_much_busier(*it.1, peer_load) && is_first(it)).count();
+        if self.skipped_choices < busier_peers {
+            self.skipped_choices += 1;
             return None;
         }
-        self.waited = 0;
+        self.skipped_choices = 0;
         Some((group, to))
     }
 
     /// Whether a group with this load may go to its preferred leader `to`, which is chosen without regard to load. A
     /// busy group stays if `to` would then have clearly more load than this node.
-    pub fn admits(&self, to: NodeId, load: f64) -> bool {
-        let Some(theirs) = self.load_of(to).filter(|_| self.reported.is_some() && load >= BUSY) else { return true };
-        let (theirs, own) = (theirs + load, self.own - load);
-        // The allowed difference is half of that in `outweighs`. Otherwise a group could move back and forth.
-        theirs - own <= (theirs / 4.0 + LOAD_MARGIN) / 2.0
+    pub fn allows_transfer(&self, to: NodeId, load: f64) -> bool {
+        let Some(peer_load) = self.load_of(to).filter(|_| self.reported.is_some() && load >= BUSY_LOAD_MIN) else {
+            return true;
+        };
+        let (peer_load, own_load) = (peer_load + load, self.own_load - load);
+        // The allowed difference is half of that in `is_much_busier`. Otherwise a group could move back and forth.
+        peer_load - own_load <= (peer_load / 4.0 + LOAD_MARGIN) / 2.0
     }
 
-    /// This node transfers a group.
-    pub fn transferred(&mut self, to: NodeId, load: f64) {
-        self.own -= load;
-        *self.given.entry(to).or_default() += load;
+    /// Records that this node transfers a group with this load to `to`.
+    pub fn record_transfer(&mut self, to: NodeId, load: f64) {
+        self.own_load -= load;
+        *self.transferred_load.entry(to).or_default() += load;
     }
 }
 
 /// Whether a node is so much busier than another one that it should transfer groups to it.
-fn outweighs(load: f64, other: f64) -> bool {
+fn is_much_busier(load: f64, other: f64) -> bool {
     load - other > load / 4.0 + LOAD_MARGIN
 }
 
@@ -185,11 +189,11 @@ mod tests {
     use crate::node::LOAD_WARM_UP;
 
     /// The fewest seconds between two moves of a group.
-    const STAYS: u64 = 10;
+    const TRANSFER_INTERVAL_S: u64 = 10;
 
-    /// Nodes that do what `Node::tick_groups` does, once in a second.
+    /// Nodes that do what `Node::tick_groups` does, once per second.
     struct Cluster {
-        nodes: BTreeMap<NodeId, Balance>,
+        nodes: BTreeMap<NodeId, LeaderBalancer>,
         /// The load of each group, its voters, its leader, and since when it leads.
         groups: BTreeMap<GroupId, (f64, Vec<NodeId>, NodeId, u64)>,
         second: u64,
@@ -198,7 +202,7 @@ mod tests {
 
     impl Cluster {
         fn new(nodes: u64, groups: impl IntoIterator<Item = (GroupId, f64, Vec<NodeId>, NodeId)>) -> Self {
-            let nodes = (1..=nodes).map(|id| (id, Balance::default())).collect();
+            let nodes = (1..=nodes).map(|id| (id, LeaderBalancer::default())).collect();
             let groups = groups.into_iter().map(|(group, load, voters, leader)| (group, (load, voters, leader, 0)));
             Self { nodes, groups: groups.collect(), second: 0, transfers: Vec::new() }
         }
@@ -213,7 +217,10 @@ mod tests {
                     reports.extend(self.tick(id).map(|load| (id, load)));
                 }
                 for (from, load) in reports {
-                    self.nodes.iter_mut().filter(|(id, _)| **id != from).for_each(|(_, node)| node.learn(from, load));
+                    self.nodes
+                        .iter_mut()
+                        .filter(|(id, _)| **id != from)
+                        .for_each(|(_, node)| node.set_peer_load(from, load));
                 }
             }
         }
@@ -225,20 +232,25 @@ mod tests {
                 let (load, _, leader, _) = &self.groups[&group];
                 Some((*load, *leader == me))
             });
-            let may_go = |(_, _, leader, since): &&(f64, Vec<NodeId>, NodeId, u64)| {
-                *leader == me && self.second >= since + STAYS
+            let may_transfer = |(_, _, leader, since): &&(f64, Vec<NodeId>, NodeId, u64)| {
+                *leader == me && self.second >= since + TRANSFER_INTERVAL_S
             };
-            let candidates = node.busy().filter_map(|group| {
-                let (load, voters, ..) = self.groups.get(&group).filter(may_go)?;
-                Some(Candidate { group, load: *load, voters: voters.iter().copied().filter(|id| *id != me).collect() })
+            let candidates = node.transferable_groups().filter_map(|group| {
+                let (load, voters, ..) = self.groups.get(&group).filter(may_transfer)?;
+                Some(TransferCandidate {
+                    group,
+                    load: *load,
+                    voters: voters.iter().copied().filter(|id| *id != me).collect(),
+                })
             });
             let candidates = candidates.collect::<Vec<_>>();
             let chosen = node.choose(me, &candidates);
             for (group, it) in &mut self.groups {
                 let to = chosen.filter(|(chosen, _)| chosen == group).map(|(_, to)| to);
-                let meant = preferred_leader(*group, &it.1).filter(|meant| *meant != me && node.admits(*meant, it.0));
-                let Some(to) = to.or(meant).filter(|_| may_go(&&*it)) else { continue };
-                node.transferred(to, it.0);
+                let preferred = preferred_leader(*group, &it.1)
+                    .filter(|preferred| *preferred != me && node.allows_transfer(*preferred, it.0));
+                let Some(to) = to.or(preferred).filter(|_| may_transfer(&&*it)) else { continue };
+                node.record_transfer(to, it.0);
                 (it.2, it.3) = (to, self.second);
                 self.transfers.push((self.second, *group, to));
             }
@@ -251,14 +263,14 @@ mod tests {
         }
     }
 
-    /// The first groups whose leader is meant to be node 1 of three.
-    fn meant_for_1(count: usize) -> impl Iterator<Item = GroupId> {
+    /// The first groups whose preferred leader is node 1 of three.
+    fn groups_preferring_node_1(count: usize) -> impl Iterator<Item = GroupId> {
         (2..).filter(|group| preferred_leader(*group, &[1, 2, 3]) == Some(1)).take(count)
     }
 
     #[test]
     fn busy_groups_leave_the_busiest_node() {
-        let groups = meant_for_1(6).map(|group| (group, 100.0, vec![1, 2, 3], 1));
+        let groups = groups_preferring_node_1(6).map(|group| (group, 100.0, vec![1, 2, 3], 1));
         let mut cluster = Cluster::new(3, groups);
         cluster.run(29);
         assert_eq!(cluster.loads(), [600.0, 0.0, 0.0], "the nodes do not know their loads yet");
@@ -292,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_on_some_nodes_come_to_rest_under_constant_load() {
+    fn transfers_stop_under_constant_load() {
         for seed in 0..100 {
             let mut rng = Rng::with_seed(seed);
             let nodes = rng.u64(2..8);
@@ -315,9 +327,9 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_does_not_report_its_load_gets_the_groups_that_it_is_meant_to_lead() {
-        let mut node = Balance::default();
-        let measure = |node: &mut Balance, second| {
+    fn a_peer_that_reports_no_load_gets_the_groups_whose_preferred_leader_it_is() {
+        let mut node = LeaderBalancer::default();
+        let measure = |node: &mut LeaderBalancer, second| {
             node.measure(Duration::from_secs(second), LOAD_WARM_UP, |_| Some((100.0, true)))
         };
         (2..12).for_each(|group| node.note_work(group));
@@ -325,10 +337,10 @@ mod tests {
         assert_eq!(measure(&mut node, 30), Some(1000));
         assert_eq!(measure(&mut node, 31), None, "nothing has changed");
         measure(&mut node, 32);
-        node.learn(2, 2000);
-        assert!(node.admits(3, 100.0) && !node.admits(2, 100.0) && node.admits(2, 0.5));
-        node.forget(2);
-        assert!(node.admits(2, 100.0));
-        assert_eq!(node.choose(1, &[Candidate { group: 2, load: 100.0, voters: vec![2, 3] }]), None);
+        node.set_peer_load(2, 2000);
+        assert!(node.allows_transfer(3, 100.0) && !node.allows_transfer(2, 100.0) && node.allows_transfer(2, 0.5));
+        node.forget_peer(2);
+        assert!(node.allows_transfer(2, 100.0));
+        assert_eq!(node.choose(1, &[TransferCandidate { group: 2, load: 100.0, voters: vec![2, 3] }]), None);
     }
 }

@@ -1,4 +1,4 @@
-//! The next membership changes of a group: pure functions of its members and those of the cluster.
+//! The next membership changes of a group: pure functions of the group's members and the cluster's members.
 
 use raft::eraftpb::ConfState;
 
@@ -7,44 +7,46 @@ use crate::engine::membership::{Change, Member, Membership, CHANGES_MAX};
 use crate::engine::{GroupId, NodeId};
 
 /// Returns the next changes that bring a group's members closer to the cluster's; empty if none is needed or possible
-/// now. `conf` has the cluster's voters and learners. They may be outdated on this node, so a member is removed only if
-/// it is known to leave the cluster.
+/// now. `group_conf` has the group's voters and learners, and `conf` the cluster's. The cluster's may be outdated on
+/// this node, so a member is removed only if it is known to leave the cluster.
 pub(super) fn next_changes(
     group: GroupId,
-    (members, votes): (&Membership, &ConfState),
+    (members, group_conf): (&Membership, &ConfState),
     (cluster, conf): (&Membership, &ConfState),
     is_connected: impl Fn(NodeId) -> bool,
 ) -> Vec<Change> {
-    // Every group that was created before a member began to leave (`leaves_since`) must record that member's id as
+    // Every group that was created before a member began to leave (`leaving_since`) must record that member's id as
     // removed. A group that never had the member adds it just to remove it, because a removed id can never be added
     // again. Without this, a group's leader that has not yet learned that the member is leaving could add it later.
-    let leaves = |member: &Member| group < member.leaves_since;
+    let is_leaving = |member: &Member| group < member.leaving_since;
     let is_new = |id: &NodeId| !members.members.contains_key(id) && !members.retired.contains(*id);
-    let joins = |member: &Member| leaves(member) || member.leaves_since == 0 && member.identity != 0;
-    let added = cluster.members.iter().filter(|(id, member)| is_new(id) && joins(member));
+    let should_add = |member: &Member| is_leaving(member) || member.leaving_since == 0 && member.identity != 0;
+    let added = cluster.members.iter().filter(|(id, member)| is_new(id) && should_add(member));
     let added = added.map(|(id, Member { identity, .. })| {
         let member = Member { identity: *identity, ..Member::default() };
         Change::AddLearner { id: *id, member }
     });
     // A group records its founders without the identities of their data directories. A founder that has become a
     // learner needs its identity to be promoted again, so the identity is copied from the cluster's members.
-    let unbound = members.members.iter().filter(|(id, member)| member.identity == 0 && votes.learners.contains(id));
+    let unbound =
+        members.members.iter().filter(|(id, member)| member.identity == 0 && group_conf.learners.contains(id));
     let bound = unbound.filter_map(|(id, _)| {
         let identity = cluster.members.get(id)?.identity;
         (identity != 0).then(|| Change::Update { id: *id, identity, address: String::new(), metadata: None })
     });
-    let details = added.chain(bound).take(CHANGES_MAX).collect::<Vec<_>>();
-    if !details.is_empty() {
-        return details;
+    let additions_and_updates = added.chain(bound).take(CHANGES_MAX).collect::<Vec<_>>();
+    if !additions_and_updates.is_empty() {
+        return additions_and_updates;
     }
-    let is_gone = |id: &NodeId| cluster.retired.contains(*id) || cluster.members.get(id).is_some_and(leaves);
+    let is_gone = |id: &NodeId| cluster.retired.contains(*id) || cluster.members.get(id).is_some_and(is_leaving);
     // A leader that loses its vote needs a successor that is a voter already.
-    let has_successor = votes.voters.iter().any(|id| conf.voters.contains(id) && !is_gone(id));
+    let has_successor = group_conf.voters.iter().any(|id| conf.voters.contains(id) && !is_gone(id));
     let removed = members.members.keys().filter(|id| has_successor && is_gone(id)).map(|id| Change::Remove(*id));
     // Only connected learners are promoted: a promotion waits until the learner has caught up, and would delay all
     // other changes.
-    let promoted = conf.voters.iter().filter(|id| votes.learners.contains(id) && !is_gone(id) && is_connected(**id));
-    let demoted = conf.learners.iter().filter(|id| has_successor && votes.voters.contains(id) && !is_gone(id));
+    let promoted =
+        conf.voters.iter().filter(|id| group_conf.learners.contains(id) && !is_gone(id) && is_connected(**id));
+    let demoted = conf.learners.iter().filter(|id| has_successor && group_conf.voters.contains(id) && !is_gone(id));
     let changed = promoted.map(|id| Change::Promote(*id)).chain(demoted.map(|id| Change::Demote(*id)));
     changed.chain(removed).take(CHANGES_MAX).collect()
 }
@@ -54,35 +56,35 @@ pub(super) fn next_changes(
 /// voter yet.
 pub(super) fn next_moves(
     placement: &Placement,
-    (members, votes): (&Membership, &ConfState),
+    (members, group_conf): (&Membership, &ConfState),
     cluster: &Membership,
     is_connected: impl Fn(NodeId) -> bool,
 ) -> Vec<Change> {
     let is_host = |id: &NodeId| placement.hosts.contains(id);
-    let has_replica = |id: &NodeId| votes.voters.contains(id) || votes.learners.contains(id);
+    let has_replica = |id: &NodeId| group_conf.voters.contains(id) || group_conf.learners.contains(id);
     let is_bound = |id: &NodeId| members.members.get(id).is_some_and(|member| member.identity != 0);
-    let learns = |id: &&NodeId| !has_replica(id) || votes.learners.contains(id) && !is_bound(id);
-    let added = placement.hosts.iter().filter(learns).filter_map(|id| {
+    let needs_learner = |id: &&NodeId| !has_replica(id) || group_conf.learners.contains(id) && !is_bound(id);
+    let added = placement.hosts.iter().filter(needs_learner).filter_map(|id| {
         let identity = cluster.members.get(id)?.identity;
         let member = Member { identity, ..Member::default() };
         (identity != 0).then_some(Change::AddLearner { id: *id, member })
     });
     let mut changes = added.collect::<Vec<_>>();
     if changes.is_empty() {
-        let promoted = placement.hosts.iter().filter(|id| votes.learners.contains(id) && is_connected(**id));
+        let promoted = placement.hosts.iter().filter(|id| group_conf.learners.contains(id) && is_connected(**id));
         let promoted = promoted.collect::<Vec<_>>();
         // A leader that leaves needs a successor that is a voter already.
-        let has_successor = placement.hosts.iter().any(|id| votes.voters.contains(id));
+        let has_successor = placement.hosts.iter().any(|id| group_conf.voters.contains(id));
         let is_complete =
-            has_successor && placement.hosts.iter().all(|id| votes.voters.contains(id) || promoted.contains(&id));
-        let former = votes.voters.iter().chain(&votes.learners).filter(|id| is_complete && !is_host(id));
+            has_successor && placement.hosts.iter().all(|id| group_conf.voters.contains(id) || promoted.contains(&id));
+        let former = group_conf.voters.iter().chain(&group_conf.learners).filter(|id| is_complete && !is_host(id));
         let gone = members.members.keys().filter(|id| cluster.retired.contains(**id) && !has_replica(id));
         changes.extend(promoted.iter().map(|id| Change::Promote(**id)));
         changes.extend(former.map(|id| Change::Withdraw(*id)).chain(gone.map(|id| Change::Remove(*id))));
     }
     // A leader that does not know the newest placement yet must not undo these changes.
     if !changes.is_empty() || !placement.leaving.is_empty() && members.placement < placement.version {
-        changes.insert(0, Change::Follow(placement.version));
+        changes.insert(0, Change::PlacementVersion(placement.version));
     }
     changes.truncate(CHANGES_MAX);
     changes
@@ -99,7 +101,7 @@ mod tests {
 
     fn members(ids: &[NodeId]) -> Membership {
         let identities = ids.iter().map(|id| (*id, u128::from(*id))).collect::<Identities>();
-        Membership::founded(ids, &identities)
+        Membership::from_founders(ids, &identities)
     }
 
     #[test]
@@ -111,13 +113,13 @@ mod tests {
         let voters = conf(&[1, 2, 3, 4], &[]);
         let added = next((&three, &conf(&[1, 2, 3], &[])), (&four, &voters));
         assert!(matches!(added.as_slice(), [Change::AddLearner { id: 4, member }] if member.identity == 4));
-        let learns = conf(&[1, 2, 3], &[4]);
-        assert_eq!(next((&four, &learns), (&four, &voters)), [Change::Promote(4)]);
+        let with_learner = conf(&[1, 2, 3], &[4]);
+        assert_eq!(next((&four, &with_learner), (&four, &voters)), [Change::Promote(4)]);
         assert_eq!(next((&four, &voters), (&four, &voters)), []);
-        assert_eq!(next((&four, &voters), (&four, &learns)), [Change::Demote(4)]);
+        assert_eq!(next((&four, &voters), (&four, &with_learner)), [Change::Demote(4)]);
         let mut unbound = four.clone();
         unbound.members.insert(4, Member::default());
-        let bound = next((&unbound, &learns), (&four, &voters));
+        let bound = next((&unbound, &with_learner), (&four, &voters));
         assert!(matches!(bound.as_slice(), [Change::Update { id: 4, identity: 4, .. }]), "{bound:?}");
         let nine = members(&[1, 2, 9]);
         assert_eq!(next((&nine, &conf(&[1, 2], &[9])), (&nine, &conf(&[1, 2, 9], &[]))), [], "it is out of reach");
@@ -126,7 +128,7 @@ mod tests {
     #[test]
     fn g2_older_groups_retire_a_member_that_leaves() {
         let mut cluster = members(&[1, 2, 3]);
-        cluster.members.entry(3).and_modify(|member| member.leaves_since = 20);
+        cluster.members.entry(3).and_modify(|member| member.leaving_since = 20);
         let (three, two, conf) = (members(&[1, 2, 3]), members(&[1, 2]), conf(&[1, 2], &[3]));
         let next = |id, group: &Membership| next_changes(id, (group, &conf), (&cluster, &conf), |_| true);
         assert_eq!(next(7, &three), [Change::Remove(3)]);
@@ -138,16 +140,16 @@ mod tests {
     fn g2_a_group_whose_voters_all_leave_gets_another_one_first() {
         let mut cluster = members(&[2, 3, 5]);
         for id in [3, 5] {
-            cluster.members.entry(id).and_modify(|member| member.leaves_since = 20);
+            cluster.members.entry(id).and_modify(|member| member.leaving_since = 20);
         }
         let (group, voters) = (members(&[2, 3, 5]), conf(&[2], &[3, 5]));
-        let next = |votes: &ConfState| next_changes(7, (&group, votes), (&cluster, &voters), |_| true);
+        let next = |group_conf: &ConfState| next_changes(7, (&group, group_conf), (&cluster, &voters), |_| true);
         assert_eq!(next(&conf(&[3, 5], &[2])), [Change::Promote(2)]);
         assert_eq!(next(&conf(&[2, 3, 5], &[])), [Change::Remove(3), Change::Remove(5)]);
     }
 
     #[test]
-    fn a_new_host_learns_before_a_former_one_loses_its_vote() {
+    fn a_new_host_becomes_a_learner_before_a_former_host_loses_its_vote() {
         let (cluster, mut group) = (members(&[1, 2, 3, 4]), members(&[1, 2, 3]));
         let placement = |hosts: &[NodeId], leaving: &[NodeId]| Placement {
             replicas: hosts.len() as u64,
@@ -156,17 +158,29 @@ mod tests {
             version: 9,
         };
         let (moved, three) = (placement(&[1, 2, 4], &[3]), conf(&[1, 2, 3], &[]));
-        let next = |group: &Membership, votes: &ConfState| next_moves(&moved, (group, votes), &cluster, |_| true);
+        let next =
+            |group: &Membership, group_conf: &ConfState| next_moves(&moved, (group, group_conf), &cluster, |_| true);
         let added = next(&group, &three);
-        assert!(matches!(added.as_slice(), [Change::Follow(9), Change::AddLearner { id: 4, .. }]), "{added:?}");
+        assert!(
+            matches!(added.as_slice(), [Change::PlacementVersion(9), Change::AddLearner { id: 4, .. }]),
+            "{added:?}"
+        );
         let four = members(&[1, 2, 3, 4]);
-        let learns = conf(&[1, 2, 3], &[4]);
-        assert_eq!(next(&four, &learns), [Change::Follow(9), Change::Promote(4), Change::Withdraw(3)]);
-        assert_eq!(next_moves(&moved, (&four, &learns), &cluster, |id| id != 4), [Change::Follow(9)], "it is away");
+        let with_learner = conf(&[1, 2, 3], &[4]);
+        assert_eq!(next(&four, &with_learner), [Change::PlacementVersion(9), Change::Promote(4), Change::Withdraw(3)]);
+        assert_eq!(
+            next_moves(&moved, (&four, &with_learner), &cluster, |id| id != 4),
+            [Change::PlacementVersion(9)],
+            "it is away"
+        );
         group.placement = 9;
         assert_eq!(next_moves(&moved, (&group, &conf(&[1, 2, 4], &[])), &cluster, |_| true), []);
         let alone = placement(&[4], &[3]);
         let last = next_moves(&alone, (&four, &conf(&[3], &[4])), &cluster, |_| true);
-        assert_eq!(last, [Change::Follow(9), Change::Promote(4)], "the leader needs a successor before it leaves");
+        assert_eq!(
+            last,
+            [Change::PlacementVersion(9), Change::Promote(4)],
+            "the leader needs a successor before it leaves"
+        );
     }
 }

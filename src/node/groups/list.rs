@@ -11,27 +11,27 @@ use crate::port::{GroupListing, GroupOrder};
 use crate::transport::admin::groups::{Filter, GroupCopy, GroupCounts, ListedGroup};
 
 impl GroupReplicas {
-    /// Counts a replica again after it was polled. `me` is this node's id.
+    /// Updates a replica's part of the counts after it was polled. `me` is this node's id.
     pub(super) fn recount(&mut self, group: GroupId, me: NodeId) {
-        let Some(it) = self.replicas.get_mut(&group) else { return };
-        let leader = it.replica.engine.leader().0;
-        let new = match it.is_former() {
+        let Some(local) = self.replicas.get_mut(&group) else { return };
+        let leader = local.replica.engine.leader().0;
+        let new = match local.has_moved_away() {
             true => GroupCounts::default(),
             false => GroupCounts {
                 known: 0,
                 copies: 1,
                 led: u64::from(leader == Some(me)),
                 leaderless: u64::from(leader.is_none()),
-                failed: u64::from(it.has_failed()),
+                failed: u64::from(local.has_failed()),
             },
         };
-        let old = std::mem::replace(&mut it.counted, new);
+        let old = std::mem::replace(&mut local.counted, new);
         self.replace_counted(&old, &new);
     }
 
     /// This node's replica of a group, unless it has moved to another member.
     fn copy(&self, group: GroupId) -> Option<&GroupReplica> {
-        self.replicas.get(&group).map(|it| &**it).filter(|it| !it.is_former())
+        self.replicas.get(&group).map(|local| &**local).filter(|local| !local.has_moved_away())
     }
 
     /// Replaces a replica's part of the counts, `old`, by `new`.
@@ -55,12 +55,12 @@ impl GroupReplica {
 
     /// The group's size on this node's disk, in bytes.
     fn bytes(&self) -> u64 {
-        let volume = self.replica.engine.volume();
+        let volume = self.replica.engine.usage();
         self.load.log_bytes(&volume) + volume.snapshot_bytes
     }
 
-    fn listed(&self, now_ns: u64) -> GroupCopy {
-        let (engine, volume) = (&self.replica.engine, self.replica.engine.volume());
+    fn describe(&self, now_ns: u64) -> GroupCopy {
+        let (engine, volume) = (&self.replica.engine, self.replica.engine.usage());
         GroupCopy {
             leader: engine.leader().0.unwrap_or_default(),
             log_bytes: self.load.log_bytes(&volume),
@@ -80,7 +80,7 @@ impl Node {
 
     /// The groups that match `filter` and have ids above `after`, in the order of their ids. Each item is built lazily.
     pub fn groups_after<'a>(&'a self, after: GroupId, filter: &'a Filter) -> impl Iterator<Item = ListedGroup> + 'a {
-        self.groups_of(filter).filter(move |(id, _)| *id > after).map(|(id, group)| self.listed(id, group))
+        self.matching_groups(filter).filter(move |(id, _)| *id > after).map(|(id, group)| self.describe(id, group))
     }
 
     /// Returns the first `most` groups that match `filter`, in `order`, and the number of all that match.
@@ -90,16 +90,16 @@ impl Node {
     ) -> (Vec<ListedGroup>, usize) {
         let now_ns = self.now.clock.boottime_ns;
         let rank = |id: GroupId| {
-            let Some(it) = self.groups.copy(id) else { return 0 };
+            let Some(local) = self.groups.copy(id) else { return 0 };
             match order {
                 GroupOrder::Name => 0,
-                GroupOrder::Size => it.bytes(),
-                // Enough digits to tell groups apart that are hardly used.
-                GroupOrder::Rate => (it.load.commands_per_s(now_ns) * 1e6) as u64,
+                GroupOrder::Size => local.bytes(),
+                // Scaled, so that groups with very low rates still get different ranks.
+                GroupOrder::Rate => (local.load.commands_per_s(now_ns) * 1e6) as u64,
             }
         };
         let ranked = |(id, group): (GroupId, &'a Group)| (Reverse(rank(id)), &group.kind, &group.name, id);
-        let mut found = self.groups_of(filter).map(ranked).collect::<Vec<_>>();
+        let mut found = self.matching_groups(filter).map(ranked).collect::<Vec<_>>();
         let count = found.len();
         if *most < count {
             // Faster than sorting thousands of groups, of which only the first are wanted.
@@ -108,26 +108,26 @@ impl Node {
         }
         found.sort_unstable();
         let table = self.replica.engine.groups();
-        let listed = found.into_iter().filter_map(|(.., id)| Some(self.listed(id, table.get(id)?)));
+        let listed = found.into_iter().filter_map(|(.., id)| Some(self.describe(id, table.get(id)?)));
         (listed.collect(), count)
     }
 
-    fn groups_of<'a>(&'a self, filter: &'a Filter) -> impl Iterator<Item = (GroupId, &'a Group)> + 'a {
-        self.replica.engine.groups().iter().filter(|(_, group)| filter.admits(&group.kind, &group.name))
+    fn matching_groups<'a>(&'a self, filter: &'a Filter) -> impl Iterator<Item = (GroupId, &'a Group)> + 'a {
+        self.replica.engine.groups().iter().filter(|(_, group)| filter.matches(&group.kind, &group.name))
     }
 
-    fn listed(&self, id: GroupId, group: &Group) -> ListedGroup {
+    fn describe(&self, id: GroupId, group: &Group) -> ListedGroup {
         let copy = self.groups.copy(id);
         let members = match (copy, &group.placement) {
             // Voters and learners only. The group's `Membership` also lists nodes whose replicas have moved away.
-            (Some(it), _) => {
-                let conf = it.replica.engine.conf_state();
+            (Some(local), _) => {
+                let conf = local.replica.engine.conf_state();
                 conf.voters.into_iter().chain(conf.learners).collect::<BTreeSet<_>>().into_iter().collect()
             }
             (None, Some(placement)) => placement.hosts.clone(),
             (None, None) => self.replica.engine.membership().members.keys().copied().collect(),
         };
-        let copy = copy.map(|it| it.listed(self.now.clock.boottime_ns));
+        let copy = copy.map(|local| local.describe(self.now.clock.boottime_ns));
         ListedGroup { id, kind: group.kind.clone(), name: group.name.clone(), copy, members }
     }
 }

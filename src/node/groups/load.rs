@@ -3,16 +3,16 @@
 
 use std::collections::VecDeque;
 
-use crate::engine::Volume;
+use crate::engine::ReplicaUsage;
 
 /// The time over which the rate is an average, in seconds. Older commands count exponentially less.
-const AVERAGE_S: f64 = 10.0;
+const AVERAGING_WINDOW_S: f64 = 10.0;
 
 /// This many bytes of commands count as one more command in the load, because the leader sends them to all followers.
 const BYTES_PER_COMMAND: f64 = 1024.0;
 
-/// The most samples in [`Load::points`].
-const POINTS_MAX: usize = 16;
+/// The most samples in [`Load::samples`].
+const SAMPLES_MAX: usize = 16;
 
 /// The load of one replica.
 #[derive(Debug, Default)]
@@ -21,13 +21,13 @@ pub struct Load {
     replayed_through: u64,
     commands: u64,
     bytes: u64,
-    /// The rates at `noted_ns`.
+    /// The rates at `updated_ns`.
     commands_per_s: f64,
     bytes_per_s: f64,
-    noted_ns: u64,
+    updated_ns: u64,
     /// Samples of the log: an index, and the bytes of all commands applied up to it, both ascending. The first one is
     /// at the beginning of the log, or before it.
-    points: VecDeque<(u64, u64)>,
+    samples: VecDeque<(u64, u64)>,
 }
 
 impl Load {
@@ -37,60 +37,60 @@ impl Load {
     }
 
     /// Records what the replica has done until `now_ns`. Returns whether it has applied new commands.
-    pub fn note(&mut self, volume: &Volume, now_ns: u64) -> bool {
-        let new = volume.commands.saturating_sub(self.commands);
+    pub fn update(&mut self, volume: &ReplicaUsage, now_ns: u64) -> bool {
+        let new_commands = volume.commands.saturating_sub(self.commands);
         let new_bytes = volume.bytes.saturating_sub(self.bytes);
         (self.commands, self.bytes) = (volume.commands, volume.bytes);
-        let has_worked = new > 0 && volume.applied > self.replayed_through;
+        let has_worked = new_commands > 0 && volume.applied > self.replayed_through;
         if has_worked {
-            let rest = self.rest(now_ns);
-            self.commands_per_s = self.commands_per_s * rest + new as f64 / AVERAGE_S;
-            self.bytes_per_s = self.bytes_per_s * rest + new_bytes as f64 / AVERAGE_S;
-            self.noted_ns = now_ns;
+            let decay = self.decay(now_ns);
+            self.commands_per_s = self.commands_per_s * decay + new_commands as f64 / AVERAGING_WINDOW_S;
+            self.bytes_per_s = self.bytes_per_s * decay + new_bytes as f64 / AVERAGING_WINDOW_S;
+            self.updated_ns = now_ns;
         }
-        while self.points.get(1).is_some_and(|(index, _)| *index <= volume.truncated) {
-            self.points.pop_front();
+        while self.samples.get(1).is_some_and(|(index, _)| *index <= volume.truncated) {
+            self.samples.pop_front();
         }
-        // The points divide the log into parts of about the same length.
+        // The samples divide the log into parts of about the same length.
         let length = volume.applied.saturating_sub(volume.truncated);
-        let is_due = |last: &(u64, u64)| volume.applied > last.0 + length / (POINTS_MAX as u64 / 2);
-        if self.points.back().is_none_or(is_due) {
-            self.points.push_back((volume.applied, volume.bytes));
+        let is_due = |last: &(u64, u64)| volume.applied > last.0 + length / (SAMPLES_MAX as u64 / 2);
+        if self.samples.back().is_none_or(is_due) {
+            self.samples.push_back((volume.applied, volume.bytes));
         }
-        if self.points.len() > POINTS_MAX {
-            let mut place = 0;
-            self.points.retain(|_| {
-                place += 1;
-                place % 2 == 1
+        if self.samples.len() > SAMPLES_MAX {
+            let mut position = 0;
+            self.samples.retain(|_| {
+                position += 1;
+                position % 2 == 1
             });
         }
         has_worked
     }
 
-    /// The factor by which the rates have decayed since `noted_ns`.
-    fn rest(&self, now_ns: u64) -> f64 {
-        let ago_s = now_ns.saturating_sub(self.noted_ns) as f64 / 1e9;
-        (-ago_s / AVERAGE_S).exp()
+    /// The factor by which the rates have decayed since `updated_ns`.
+    fn decay(&self, now_ns: u64) -> f64 {
+        let ago_s = now_ns.saturating_sub(self.updated_ns) as f64 / 1e9;
+        (-ago_s / AVERAGING_WINDOW_S).exp()
     }
 
-    /// Commands applied per second lately.
+    /// Commands applied per second, as a moving average.
     pub fn commands_per_s(&self, now_ns: u64) -> f64 {
-        self.commands_per_s * self.rest(now_ns)
+        self.commands_per_s * self.decay(now_ns)
     }
 
     /// The group's load: commands per second, where every [`BYTES_PER_COMMAND`] bytes count as one more command.
     pub fn per_s(&self, now_ns: u64) -> f64 {
-        (self.commands_per_s + self.bytes_per_s / BYTES_PER_COMMAND) * self.rest(now_ns)
+        (self.commands_per_s + self.bytes_per_s / BYTES_PER_COMMAND) * self.decay(now_ns)
     }
 
     /// An estimate of the size of the commands in the log, in bytes. Between two samples, all commands count as equally
     /// long. What was applied before the node's start is not counted.
-    pub fn log_bytes(&self, volume: &Volume) -> u64 {
-        let next = self.points.iter().position(|(index, _)| *index > volume.truncated).unwrap_or(self.points.len());
-        let after = self.points.get(next).copied().unwrap_or((volume.applied, volume.bytes));
-        let before = next.checked_sub(1).and_then(|last| self.points.get(last)).copied().unwrap_or((after.0, 0));
-        let part = (volume.truncated.saturating_sub(before.0)) as f64 / (after.0 - before.0).max(1) as f64;
-        let removed = before.1 + ((after.1 - before.1) as f64 * part.min(1.0)) as u64;
+    pub fn log_bytes(&self, volume: &ReplicaUsage) -> u64 {
+        let next = self.samples.iter().position(|(index, _)| *index > volume.truncated).unwrap_or(self.samples.len());
+        let after = self.samples.get(next).copied().unwrap_or((volume.applied, volume.bytes));
+        let before = next.checked_sub(1).and_then(|last| self.samples.get(last)).copied().unwrap_or((after.0, 0));
+        let fraction = (volume.truncated.saturating_sub(before.0)) as f64 / (after.0 - before.0).max(1) as f64;
+        let removed = before.1 + ((after.1 - before.1) as f64 * fraction.min(1.0)) as u64;
         volume.bytes.saturating_sub(removed)
     }
 }
@@ -101,17 +101,17 @@ mod tests {
 
     const S: u64 = 1_000_000_000;
 
-    fn volume(truncated: u64, applied: u64, bytes: u64) -> Volume {
-        Volume { truncated, applied, commands: applied, bytes, snapshot_bytes: 0 }
+    fn volume(truncated: u64, applied: u64, bytes: u64) -> ReplicaUsage {
+        ReplicaUsage { truncated, applied, commands: applied, bytes, snapshot_bytes: 0 }
     }
 
     #[test]
     fn the_rate_follows_the_work_and_falls_without_it() {
         let mut load = Load::new(1000);
-        load.note(&volume(0, 1000, 0), S);
+        load.update(&volume(0, 1000, 0), S);
         assert_eq!(load.commands_per_s(S), 0.0, "the log is applied again after a start");
         for tenth in 1..=600 {
-            load.note(&volume(0, 1000 + 5 * tenth, 0), S + tenth * S / 10);
+            load.update(&volume(0, 1000 + 5 * tenth, 0), S + tenth * S / 10);
         }
         let rate = load.commands_per_s(61 * S);
         assert!((45.0..55.0).contains(&rate), "{rate}");
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_a_log_is_known_about_though_few_points_are_remembered() {
+    fn the_size_of_a_log_is_estimated_well_from_few_samples() {
         let mut load = Load::new(0);
         // Each command is a little longer than the one before it.
         let bytes = |index: u64| index * index / 2;
@@ -130,8 +130,8 @@ mod tests {
                 truncated = index - 3_000;
             }
             let volume = volume(truncated, index, bytes(index));
-            load.note(&volume, S);
-            assert!(load.points.len() <= POINTS_MAX);
+            load.update(&volume, S);
+            assert!(load.samples.len() <= SAMPLES_MAX);
             if index % 997 == 0 {
                 let (found, exact) = (load.log_bytes(&volume), bytes(index) - bytes(truncated));
                 assert!(found.abs_diff(exact) <= exact / 10 + 100, "{found} instead of {exact} at {index}");
@@ -143,12 +143,12 @@ mod tests {
     fn a_log_that_a_snapshot_has_replaced_is_empty() {
         let mut load = Load::new(0);
         assert_eq!(load.log_bytes(&volume(1, 1, 0)), 0);
-        load.note(&volume(1, 50, 5000), S);
+        load.update(&volume(1, 50, 5000), S);
         assert_eq!(load.log_bytes(&volume(1, 50, 5000)), 5000);
         let installed = volume(900, 900, 5000);
-        load.note(&installed, S);
+        load.update(&installed, S);
         assert_eq!(load.log_bytes(&installed), 0);
-        load.note(&volume(900, 901, 5070), S);
+        load.update(&volume(900, 901, 5070), S);
         assert_eq!(load.log_bytes(&volume(900, 901, 5070)), 70);
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use crate::engine::group_table::Group;
 use crate::engine::snapshot::Meta;
-use crate::engine::{self, Engine, Fault, GroupId, Opening, Persist};
+use crate::engine::{self, Engine, Fault, GroupId, InitialState, PersistRequest};
 use crate::mutants::{self, Mutant};
-use crate::node::{Replica, APPLY_BYTES};
+use crate::node::{Replica, APPLY_BATCH_BYTES};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupState, LogReader};
 
@@ -39,9 +39,9 @@ impl GroupStore {
         id: GroupId,
         group: &Group,
         shares: usize,
-    ) -> Result<(Replica, Option<Persist>), Fault> {
+    ) -> Result<(Replica, Option<PersistRequest>), Fault> {
         let stored = self.stored.remove(&id).filter(|_| !mutants::on(Mutant::GroupsStartAnew));
-        let first_write = stored.is_none().then(Persist::bootstrap);
+        let first_write = stored.is_none().then(PersistRequest::bootstrap);
         let StoredGroup { state, snapshot } =
             stored.unwrap_or_else(|| StoredGroup { state: GroupState::bootstrap(), snapshot: None });
         let mut settings = self.settings.clone();
@@ -49,12 +49,12 @@ impl GroupStore {
         settings.identities.clear();
         settings.seed ^= id;
         settings.has_objects = true;
-        settings.max_fresh_bytes /= shares;
+        settings.max_buffered_bytes /= shares;
         settings.entry_cache_bytes /= shares;
         // No snapshot can be taken until an application uses the group.
-        settings.snapshots.possible = false;
-        let opening = Opening { group: id, state, snapshot, durable: None, is_fresh: first_write.is_some() };
+        settings.snapshots.is_supported = false;
+        let opening = InitialState { group: id, state, snapshot, durable: None, is_new_cluster: first_write.is_some() };
         let engine = Engine::new(&settings, opening, self.reader.clone(), &self.logger)?;
-        Ok((Replica::new(engine, Arc::default(), APPLY_BYTES), first_write))
+        Ok((Replica::new(engine, Arc::default(), APPLY_BATCH_BYTES), first_write))
     }
 }

@@ -1,16 +1,16 @@
 //! Adds and removes this node's replicas when the table of groups changes.
 
-use super::{Application, GroupReplica, Load, SPREAD_EVERY};
+use super::{Application, GroupReplica, Load, LEADER_TRANSFER_INTERVAL};
 use crate::engine::group_table::{Group, Presence};
 use crate::engine::{Fault, GroupId};
-use crate::node::group_clients::REMOVED;
-use crate::node::{Node, Output, Routes, Task};
+use crate::node::group_clients::GROUP_REMOVED_REASON;
+use crate::node::{Node, Output, Routes, WriteTask};
 use crate::port::Completion;
 use crate::transport::admin::groups::GroupCounts;
-use crate::transport::client::messages::Problem;
+use crate::transport::client::messages::ReadFailure;
 
 impl Node {
-    /// Adapts this node's replicas after these groups changed in the table.
+    /// Adapts this node's replicas after the `changed` groups were created, moved or removed in the table.
     ///
     /// # Errors
     /// The log of a group cannot be continued.
@@ -21,8 +21,9 @@ impl Node {
                 self.remove_group(*group);
                 continue;
             };
-            let (presence, is_here) = (info.presence(self.id), info.is_on(self.id));
-            let before = self.groups.replicas.get_mut(group).map(|it| std::mem::replace(&mut it.presence, presence));
+            let (presence, is_here) = (info.presence(self.id), info.has_replica_on(self.id));
+            let before =
+                self.groups.replicas.get_mut(group).map(|local| std::mem::replace(&mut local.presence, presence));
             match before {
                 // Create no log during the replay: a later entry may remove the group, and the node may have deleted
                 // the group's log for that reason (rule G5).
@@ -42,24 +43,24 @@ impl Node {
         // is not in the table, it was removed while the node was down.
         let (applied, table) = (self.replica.engine.applied(), self.replica.engine.groups());
         let known = self.groups.store.stored.keys().copied();
-        let gone = known.filter(|group| *group <= applied && table.get(*group).is_none()).collect::<Vec<_>>();
-        gone.into_iter().for_each(|group| self.remove_group(group));
+        let removed = known.filter(|group| *group <= applied && table.get(*group).is_none()).collect::<Vec<_>>();
+        removed.into_iter().for_each(|group| self.remove_group(group));
         Ok(())
     }
 
     fn add_group(&mut self, id: GroupId, group: &Group, routes: &dyn Routes) -> Result<(), Fault> {
         let (mut replica, first_write) = self.groups.store.open(id, group, self.groups.shares)?;
         if let Some(persist) = first_write {
-            self.put(Output::Write(Task::Ready(id, persist)));
+            self.push_output(Output::Write(WriteTask::Ready(id, persist)));
         }
-        routes.all_connected().into_iter().for_each(|peer| replica.engine.handle_route(peer));
+        routes.connected_peers().into_iter().for_each(|peer| replica.engine.handle_connected(peer));
         let added = GroupReplica {
             load: Load::new(replica.engine.status().commit),
             replica,
             application: Application::Missing,
-            wakes_ns: u64::MAX,
-            own: 0,
-            spreads_at: self.now.up + SPREAD_EVERY,
+            wake_at_ns: u64::MAX,
+            internal_calls: 0,
+            next_transfer_at: self.now.uptime + LEADER_TRANSFER_INTERVAL,
             clients: None,
             presence: group.presence(self.id),
             counted: GroupCounts::default(),
@@ -76,40 +77,41 @@ impl Node {
 
     /// The replica of a group has moved to another member.
     fn leave_group(&mut self, group: GroupId) {
-        let Some(it) = self.groups.replicas.get_mut(&group) else { return };
-        it.clients = None;
-        if let Application::Open(_) = it.application {
-            it.application = Application::Closed;
-            it.leave(&mut self.outputs);
+        let Some(local) = self.groups.replicas.get_mut(&group) else { return };
+        local.clients = None;
+        if let Application::Open(_) = local.application {
+            local.application = Application::Closed;
+            local.end_internal_and_tool_calls(&mut self.outputs);
             let reason = "its copy has moved to another node: open it again".to_owned();
-            self.put(Output::CloseGroup { group, reason: Some(reason) });
+            self.push_output(Output::CloseGroup { group, reason: Some(reason) });
         }
-        self.groups.served.remove(&group);
-        self.dismiss_clients(group, Problem::Elsewhere, "the group has moved to other nodes");
+        self.groups.groups_with_clients.remove(&group);
+        self.redirect_group_clients(group, ReadFailure::Elsewhere, "the group has moved to other nodes");
     }
 
     fn remove_group(&mut self, group: GroupId) {
         self.members.borrow_mut().groups.remove(&group);
         let stored = self.groups.store.stored.remove(&group);
         let mut is_here = stored.is_some();
-        let mut snapshots = stored.and_then(|it| it.snapshot).map(|(name, _)| name).into_iter().collect::<Vec<_>>();
-        if let Some(mut it) = self.groups.replicas.remove(&group) {
+        let mut snapshots =
+            stored.and_then(|stored| stored.snapshot).map(|(name, _)| name).into_iter().collect::<Vec<_>>();
+        if let Some(mut local) = self.groups.replicas.remove(&group) {
             is_here = true;
-            self.groups.replace_counted(&it.counted, &GroupCounts::default());
-            snapshots = it.replica.engine.snapshots_in_use();
-            self.groups.alarms.remove(&(it.wakes_ns, group));
+            self.groups.replace_counted(&local.counted, &GroupCounts::default());
+            snapshots = local.replica.engine.snapshots_in_use();
+            self.groups.alarms.remove(&(local.wake_at_ns, group));
             self.groups.due.remove(&group);
             self.groups.awake.remove(&group);
-            self.groups.served.remove(&group);
+            self.groups.groups_with_clients.remove(&group);
             self.groups.share_memory();
-            it.refuse_tools(&mut self.outputs);
-            self.put(Output::CloseGroup { group, reason: Some(REMOVED.to_owned()) });
-            self.dismiss_clients(group, Problem::Refused, REMOVED);
+            local.fail_tool_calls(&mut self.outputs);
+            self.push_output(Output::CloseGroup { group, reason: Some(GROUP_REMOVED_REASON.to_owned()) });
+            self.redirect_group_clients(group, ReadFailure::Refused, GROUP_REMOVED_REASON);
         }
         self.deliver(Completion::GroupRemoved { group });
         if is_here {
             self.groups.removing.insert(group, snapshots);
-            self.put(Output::Write(Task::RemoveGroup(group)));
+            self.push_output(Output::Write(WriteTask::RemoveGroup(group)));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{AdminFrom, Tuning};
 
 /// Short times, for tests on one machine.
-pub(crate) fn short() -> Tuning {
+pub(crate) fn short_timeouts() -> Tuning {
     Tuning {
         election_timeout: Duration::from_millis(300),
         heartbeat_interval: Duration::from_millis(40),
@@ -40,9 +40,9 @@ fn a_small_volume_has_a_small_log() {
         (1 << 20, small, (small, 1 << 20)),
         (u64::MAX, small, (small, u64::MAX)),
     ] {
-        let mut tuning = Tuning { snapshot_bytes, log_bytes: large, ..short() };
+        let mut tuning = Tuning { snapshot_bytes, log_bytes: large, ..short_timeouts() };
         let longest = tuning.max_entry_bytes;
-        tuning.fit(share);
+        tuning.fit_to_disk(share);
         assert_eq!((tuning.log_bytes, tuning.snapshot_bytes), expected);
         assert!(tuning.max_uncommitted_bytes >= longest);
     }

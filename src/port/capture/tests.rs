@@ -98,7 +98,7 @@ impl SnapshotFile for File {
     }
 }
 
-struct World {
+struct Fixture {
     captures: Captures,
     woken: Receiver<()>,
     permits: Sender<Permit>,
@@ -107,7 +107,7 @@ struct World {
     log: TestLog,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let (permits, receiver) = channel();
         let written = Arc::new(Mutex::new(Vec::new()));
@@ -146,128 +146,128 @@ impl World {
 }
 
 #[test]
-fn chunks_keep_their_boundaries_and_the_head_its_parts() {
-    let world = World::new();
-    world.permit(3);
-    let capture = world.begin();
-    capture.open(Form::Chunks);
+fn chunk_boundaries_and_the_head_are_preserved() {
+    let fixture = Fixture::new();
+    fixture.permit(3);
+    let capture = fixture.begin();
+    capture.open(SnapshotForm::Chunks);
     for chunk in ["one", "", "three"] {
         assert!(capture.write(Box::new(chunk)));
     }
     capture.finish();
     assert!(capture.is_over());
-    let file = world.outcome().unwrap();
-    let head = Head { group: FIRST_GROUP, index: 7, term: 3, form: Form::Chunks, meta: b"meta".to_vec() };
+    let file = fixture.outcome().unwrap();
+    let head = Head { group: FIRST_GROUP, index: 7, term: 3, form: SnapshotForm::Chunks, meta: b"meta".to_vec() };
     assert_eq!(file.head(), &head);
-    assert_eq!(*world.written.lock(), [&b"one"[..], b"", b"three"]);
+    assert_eq!(*fixture.written.lock(), [&b"one"[..], b"", b"three"]);
 }
 
 #[test]
-fn a_single_value_is_cut() {
-    let world = World::new();
-    world.permit(6);
+fn a_single_value_is_split_into_chunks() {
+    let fixture = Fixture::new();
+    fixture.permit(6);
     let value: Vec<u8> = (0..5 * CHUNK_BYTES + 1).map(|at| (at % 251) as u8).collect();
-    let capture = world.begin();
-    capture.open(Form::Bytes);
+    let capture = fixture.begin();
+    capture.open(SnapshotForm::Bytes);
     assert!(!capture.write(Box::new(value.clone())), "there is no room for more");
     capture.finish();
-    world.outcome().unwrap();
-    assert_eq!(world.written.lock().len(), 6);
-    assert_eq!(world.written.lock().concat(), value);
+    fixture.outcome().unwrap();
+    assert_eq!(fixture.written.lock().len(), 6);
+    assert_eq!(fixture.written.lock().concat(), value);
 }
 
 #[test]
-fn what_waits_is_bounded_also_if_it_is_many_small_pieces() {
+fn the_queue_is_bounded_also_with_many_small_pieces() {
     for (size, most) in [(1 << 20, 4), (0, QUEUE_BYTES_MAX / PIECE_OVERHEAD_BYTES)] {
-        let world = World::new();
-        let capture = world.begin();
-        capture.open(Form::Chunks);
+        let fixture = Fixture::new();
+        let capture = fixture.begin();
+        capture.open(SnapshotForm::Chunks);
         let mut pieces = 1;
         while capture.write(Box::new(vec![0; size])) {
             pieces += 1;
         }
         assert!(pieces <= most, "{pieces} of {size} bytes");
         assert!(!capture.has_room());
-        let (application, rung) = waker();
-        assert!(capture.wake_at_room(Arc::new(application)));
-        rung.try_recv().unwrap_err();
-        world.permit(pieces);
-        rung.recv_timeout(DEADLINE).unwrap();
+        let (application, wakeups) = waker();
+        assert!(capture.wake_when_room(Arc::new(application)));
+        wakeups.try_recv().unwrap_err();
+        fixture.permit(pieces);
+        wakeups.recv_timeout(DEADLINE).unwrap();
         assert!(capture.has_room());
-        capture.wait_room();
+        capture.wait_for_room();
         capture.finish();
-        world.outcome().unwrap();
+        fixture.outcome().unwrap();
     }
 }
 
 #[test]
 fn a_blocked_producer_continues_after_a_failure() {
-    let world = World::new();
-    let capture = world.begin();
-    capture.open(Form::Chunks);
+    let fixture = Fixture::new();
+    let capture = fixture.begin();
+    capture.open(SnapshotForm::Chunks);
     assert!(!capture.write(Box::new(vec![0; QUEUE_BYTES_MAX])));
     let waiting = {
         let capture = capture.clone();
-        std::thread::spawn(move || capture.wait_room())
+        std::thread::spawn(move || capture.wait_for_room())
     };
     capture.fail("enough");
     waiting.join().unwrap();
-    world.permit(1);
-    assert!(world.failure().ends_with("the node continues: enough"));
+    fixture.permit(1);
+    assert!(fixture.failure().ends_with("the node continues: enough"));
 }
 
 #[test]
-fn it_fails_once_however_it_fails() {
-    let ways: [fn(&World, Arc<Capture>); 8] = [
+fn every_kind_of_failure_gives_exactly_one_outcome() {
+    let failures: [fn(&Fixture, Arc<Capture>); 8] = [
         |_, capture| capture.fail("said so"),
         |_, capture| drop(capture),
-        |world, _| world.captures.abandon(),
+        |fixture, _| fixture.captures.abandon(),
         |_, capture| {
-            capture.open(Form::Chunks);
+            capture.open(SnapshotForm::Chunks);
             drop(capture);
         },
-        |world, capture| {
-            capture.open(Form::Chunks);
-            world.captures.abandon();
+        |fixture, capture| {
+            capture.open(SnapshotForm::Chunks);
+            fixture.captures.abandon();
             capture.fail("again");
         },
-        |world, capture| {
-            world.permits.send(Permit::Fail).unwrap();
-            capture.open(Form::Chunks);
+        |fixture, capture| {
+            fixture.permits.send(Permit::Fail).unwrap();
+            capture.open(SnapshotForm::Chunks);
             capture.write(Box::new("x"));
             capture.finish();
             // Dropping it would fail the capture before the writer does.
             std::mem::forget(capture);
         },
-        |world, capture| {
-            world.permits.send(Permit::Panic).unwrap();
-            capture.open(Form::Chunks);
+        |fixture, capture| {
+            fixture.permits.send(Permit::Panic).unwrap();
+            capture.open(SnapshotForm::Chunks);
             capture.write(Box::new("x"));
             std::mem::forget(capture);
         },
-        |world, capture| {
-            world.permits.send(Permit::Fail).unwrap();
-            capture.open(Form::Bytes);
+        |fixture, capture| {
+            fixture.permits.send(Permit::Fail).unwrap();
+            capture.open(SnapshotForm::Bytes);
             capture.write(Box::new(vec![0; 10 * CHUNK_BYTES]));
             capture.finish();
-            world.captures.abandon();
+            fixture.captures.abandon();
         },
     ];
-    for way in ways {
-        let world = World::new();
-        way(&world, world.begin());
-        let failure = world.failure();
+    for fail in failures {
+        let fixture = Fixture::new();
+        fail(&fixture, fixture.begin());
+        let failure = fixture.failure();
         assert!(failure.starts_with("the snapshot of index 7 failed, and the node continues: "), "{failure}");
     }
 }
 
 #[test]
-fn after_its_end_it_takes_everything_and_keeps_nothing() {
-    let world = World::new();
-    let capture = world.begin();
+fn an_ended_capture_accepts_and_drops_pieces() {
+    let fixture = Fixture::new();
+    let capture = fixture.begin();
     capture.fail("said so");
-    world.failure();
-    capture.open(Form::Chunks);
+    fixture.failure();
+    capture.open(SnapshotForm::Chunks);
     let piece = Arc::new(vec![0; QUEUE_BYTES_MAX]);
     struct Shared(Arc<Vec<u8>>);
     impl AsRef<[u8]> for Shared {
@@ -279,47 +279,47 @@ fn after_its_end_it_takes_everything_and_keeps_nothing() {
     assert_eq!(Arc::strong_count(&piece), 1);
     assert!(capture.has_room());
     capture.finish();
-    assert!(world.captures.take_outcomes().is_empty());
-    assert!(world.captures.is_idle());
+    assert!(fixture.captures.take_outcomes().is_empty());
+    assert!(fixture.captures.is_idle());
 }
 
 #[test]
-fn a_kept_capture_does_not_keep_the_store() {
-    let world = World::new();
-    let (kept, whole) = (world.begin(), world.begin());
-    kept.open(Form::Chunks);
-    whole.open(Form::Chunks);
-    whole.finish();
-    world.captures.abandon();
-    while !world.captures.is_idle() {
-        world.woken.recv_timeout(DEADLINE).unwrap();
+fn a_capture_that_outlives_its_node_does_not_keep_the_store_open() {
+    let fixture = Fixture::new();
+    let (kept, finished) = (fixture.begin(), fixture.begin());
+    kept.open(SnapshotForm::Chunks);
+    finished.open(SnapshotForm::Chunks);
+    finished.finish();
+    fixture.captures.abandon();
+    while !fixture.captures.is_idle() {
+        fixture.woken.recv_timeout(DEADLINE).unwrap();
     }
-    assert_eq!(world.store.strong_count(), 0);
-    assert!(world.captures.take_outcomes().iter().all(|outcome| outcome.result.is_err()));
+    assert_eq!(fixture.store.strong_count(), 0);
+    assert!(fixture.captures.take_outcomes().iter().all(|outcome| outcome.result.is_err()));
 }
 
 #[test]
 fn errors_of_the_disk_are_logged_and_the_end_of_the_node_is_not() {
     for (node_ends, lines) in [(false, 1), (true, 0)] {
-        let world = World::new();
-        world.permits.send(Permit::Fail).unwrap();
+        let fixture = Fixture::new();
+        fixture.permits.send(Permit::Fail).unwrap();
         if node_ends {
-            world.captures.abandon();
+            fixture.captures.abandon();
         }
-        let capture = world.begin();
-        capture.open(Form::Chunks);
+        let capture = fixture.begin();
+        capture.open(SnapshotForm::Chunks);
         capture.write(Box::new("x"));
         capture.finish();
-        world.failure();
-        assert_eq!(world.log.lines("the snapshot of index 7 failed").len(), lines, "the node ends: {node_ends}");
+        fixture.failure();
+        assert_eq!(fixture.log.lines("the snapshot of index 7 failed").len(), lines, "the node ends: {node_ends}");
     }
 }
 
 #[test]
-fn the_end_of_the_node_ends_what_is_under_way() {
-    let World { captures, permits, .. } = World::new();
+fn the_end_of_the_node_ends_unfinished_captures() {
+    let Fixture { captures, permits, .. } = Fixture::new();
     let capture = captures.begin(FIRST_GROUP, 7, 3, Vec::new());
-    capture.open(Form::Chunks);
+    capture.open(SnapshotForm::Chunks);
     drop(captures);
     drop(permits);
     assert!(capture.is_over());

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, EventContext, Kept, Verdict};
-use crate::sim::event::{Ended, Ending, MachineEvent};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
+use crate::sim::event::{CallOutcome, FinalClusterState, MachineEvent};
 use crate::sim::network::MachineId;
 use crate::sim::objects::decode;
 
@@ -13,43 +13,43 @@ pub struct Acknowledged {
     /// Answered calls, by the index of their entries.
     answered: BTreeMap<u64, u64>,
     /// The calls, by index, that each machine has applied since it last reported its applied index.
-    fresh: BTreeMap<MachineId, BTreeMap<u64, u64>>,
-    cursors: BTreeMap<MachineId, u64>,
+    newly_applied: BTreeMap<MachineId, BTreeMap<u64, u64>>,
+    applied_indexes: BTreeMap<MachineId, u64>,
 }
 
 impl Checker for Acknowledged {
-    fn recovered(&mut self, kept: &Kept) -> Verdict {
+    fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         self.answered.split_off(&(kept.through + 1));
         Ok(())
     }
 
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         let machine = context.machine;
         match event {
             // The state that an application starts with, or restores from a snapshot, is compared by another checker
             // (`digests`).
             MachineEvent::Started { application: index, .. } | MachineEvent::Restored { index } => {
-                self.fresh.remove(&machine);
-                self.cursors.insert(machine, *index);
+                self.newly_applied.remove(&machine);
+                self.applied_indexes.insert(machine, *index);
             }
             MachineEvent::Applied { applied } => {
                 if let Some((call, _)) = decode(applied.command.payload()) {
-                    self.fresh.entry(machine).or_default().insert(applied.index, call);
+                    self.newly_applied.entry(machine).or_default().insert(applied.index, call);
                 }
             }
-            MachineEvent::Reached { through } => {
-                let fresh = self.fresh.remove(&machine).unwrap_or_default();
-                let cursor = self.cursors.insert(machine, *through).unwrap_or(0);
-                if cursor >= *through {
+            MachineEvent::AppliedThrough { through } => {
+                let newly_applied = self.newly_applied.remove(&machine).unwrap_or_default();
+                let previous = self.applied_indexes.insert(machine, *through).unwrap_or(0);
+                if previous >= *through {
                     return Ok(());
                 }
-                for (index, call) in self.answered.range(cursor + 1..=*through) {
-                    if fresh.get(index) != Some(call) {
+                for (index, call) in self.answered.range(previous + 1..=*through) {
+                    if newly_applied.get(index) != Some(call) {
                         return Err(format!("call {call} was answered at {index}, and it went on without it"));
                     }
                 }
             }
-            MachineEvent::CallEnded { call, how: Ended::Answered { index: Some(index), .. } } => {
+            MachineEvent::CallEnded { call, how: CallOutcome::Answered { index: Some(index), .. } } => {
                 self.answered.insert(*index, *call);
             }
             _ => {}
@@ -57,8 +57,8 @@ impl Checker for Acknowledged {
         Ok(())
     }
 
-    fn end(&mut self, ending: &Ending) -> Verdict {
-        let Some((index, call)) = self.answered.last_key_value().filter(|_| ending.recovers) else { return Ok(()) };
+    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+        let Some((index, call)) = self.answered.last_key_value().filter(|_| ending.must_recover) else { return Ok(()) };
         // Another checker (`recovery`) requires that all nodes get that far.
         let furthest = ending.healthy.iter().filter_map(|(_, final_state)| *final_state).map(|it| it.application).max();
         match furthest.filter(|furthest| furthest < index) {

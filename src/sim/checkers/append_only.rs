@@ -9,29 +9,30 @@ use crate::sim::network::MachineId;
 #[derive(Default)]
 pub struct AppendOnly {
     /// The current leaders and their terms.
-    leads: BTreeMap<MachineId, u64>,
-    last: BTreeMap<MachineId, u64>,
+    leaders: BTreeMap<MachineId, u64>,
+    last_indexes: BTreeMap<MachineId, u64>,
 }
 
 impl Checker for AppendOnly {
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Leads { term } => {
-                self.leads.insert(context.machine, *term);
+                self.leaders.insert(context.machine, *term);
             }
             MachineEvent::Stopped { .. } => {
-                self.leads.remove(&context.machine);
+                self.leaders.remove(&context.machine);
             }
             MachineEvent::Started { .. } => {
-                self.leads.remove(&context.machine);
-                self.last.insert(context.machine, context.logs.last(context.machine));
+                self.leaders.remove(&context.machine);
+                self.last_indexes.insert(context.machine, context.logs.last_index(context.machine));
             }
             MachineEvent::Installed { .. } => {
-                self.last.insert(context.machine, context.logs.last(context.machine));
+                self.last_indexes.insert(context.machine, context.logs.last_index(context.machine));
             }
             MachineEvent::Appended { term, entries } => {
-                let before = self.last.insert(context.machine, context.logs.last(context.machine)).unwrap_or(0);
-                if let Some(term) = term.filter(|term| self.leads.get(&context.machine) == Some(term)) {
+                let before =
+                    self.last_indexes.insert(context.machine, context.logs.last_index(context.machine)).unwrap_or(0);
+                if let Some(term) = term.filter(|term| self.leaders.get(&context.machine) == Some(term)) {
                     let first = entries.first().map_or(0, |entry| entry.index);
                     if first <= before {
                         return Err(format!(

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use super::{Checker, EventContext, Verdict};
 use crate::node::Tuning;
 use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{Ending, MachineEvent};
+use crate::sim::event::{FinalClusterState, MachineEvent};
 use crate::sim::network::MachineId;
 
-/// How many words a session's bitmap may have beyond those that its sender's pending sequence numbers need. The margin
-/// is there because sizes are reported only from time to time.
+/// How many spare words a session's bitmap may have, in addition to the words for its pending sequence numbers. The
+/// margin is there because sizes are reported only from time to time.
 const WORDS_SPARE: usize = 5;
 
 /// The smallest command that a client proposes, with its header.
@@ -24,17 +24,17 @@ const ENTRIES_SPARE: u64 = 100;
 const COMPACTED_WITHIN: Time = 20 * SECOND;
 
 pub struct Bounds {
-    fresh_bytes: usize,
-    cached_bytes: usize,
+    unapplied_bytes_max: usize,
+    cached_bytes_max: usize,
     /// How many applied entries a log may hold for longer than [`COMPACTED_WITHIN`], if snapshots are small.
     kept_entries: u64,
     /// Since when each machine's log has been longer than allowed.
-    long_since: BTreeMap<MachineId, Time>,
+    too_long_since: BTreeMap<MachineId, Time>,
     /// How many applied entries each log held at the last check: a log that does not grow need not shrink.
-    kept: BTreeMap<MachineId, u64>,
+    last_kept_entries: BTreeMap<MachineId, u64>,
     /// The widest range of sequence numbers that each node has had in flight. It is kept across restarts, because a
     /// node that has just started still has the session of its previous start.
-    spans: BTreeMap<MachineId, usize>,
+    widest_spans: BTreeMap<MachineId, usize>,
 }
 
 impl Bounds {
@@ -46,24 +46,24 @@ impl Bounds {
             false => u64::MAX,
         };
         Self {
-            fresh_bytes: tuning.max_unapplied_bytes,
-            cached_bytes: tuning.entry_cache_bytes,
+            unapplied_bytes_max: tuning.max_unapplied_bytes,
+            cached_bytes_max: tuning.entry_cache_bytes,
             kept_entries,
-            long_since: BTreeMap::new(),
-            kept: BTreeMap::new(),
-            spans: BTreeMap::new(),
+            too_long_since: BTreeMap::new(),
+            last_kept_entries: BTreeMap::new(),
+            widest_spans: BTreeMap::new(),
         }
     }
 }
 
 impl Checker for Bounds {
-    fn looks_at_outsiders(&self) -> bool {
+    fn sees_outsiders(&self) -> bool {
         true
     }
 
     /// At the end all clients are gone, whether they closed their sessions or not: no session may be left.
-    fn end(&mut self, ending: &Ending) -> Verdict {
-        for (machine, final_state) in ending.healthy.iter().filter(|_| ending.recovers) {
+    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+        for (machine, final_state) in ending.healthy.iter().filter(|_| ending.must_recover) {
             if let Some(sessions) = final_state.map(|final_state| final_state.sessions).filter(|sessions| *sessions > 0)
             {
                 return Err(format!("machine {machine} keeps {sessions} sessions of clients that are gone"));
@@ -72,12 +72,12 @@ impl Checker for Bounds {
         Ok(())
     }
 
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
-        if matches!(event, MachineEvent::Started { .. } | MachineEvent::WasHeldUp | MachineEvent::LinkSlows) {
-            self.long_since.remove(&context.machine);
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+        if matches!(event, MachineEvent::Started { .. } | MachineEvent::Resumed | MachineEvent::LinkSlows) {
+            self.too_long_since.remove(&context.machine);
         }
-        let MachineEvent::Held { sizes, open_calls } = event else { return Ok(()) };
-        let span = self.spans.entry(context.machine).or_default();
+        let MachineEvent::MemoryUsage { sizes, open_calls } = event else { return Ok(()) };
+        let span = self.widest_spans.entry(context.machine).or_default();
         *span = sizes.span.max(*span);
         if sizes.session_words > *span / 64 + WORDS_SPARE {
             return Err(format!("its session's bitmap has {} words for {span} sequence numbers", sizes.session_words));
@@ -85,20 +85,26 @@ impl Checker for Bounds {
         if sizes.proposals > *open_calls {
             return Err(format!("it holds {} proposals, and {open_calls} calls are open", sizes.proposals));
         }
-        let grows = self.kept.insert(context.machine, sizes.kept_entries).is_some_and(|kept| kept < sizes.kept_entries);
+        let grows = self
+            .last_kept_entries
+            .insert(context.machine, sizes.kept_entries)
+            .is_some_and(|kept| kept < sizes.kept_entries);
         // A log may grow by the size of the last snapshot before the next snapshot is taken, which may fail once.
         let allowed = self.kept_entries.saturating_add(2 * sizes.snapshot_bytes / COMMAND_BYTES_MIN);
         if sizes.kept_entries <= allowed {
-            self.long_since.remove(&context.machine);
+            self.too_long_since.remove(&context.machine);
         } else if grows
-            && context.now - *self.long_since.entry(context.machine).or_insert(context.now) > COMPACTED_WITHIN
+            && context.now - *self.too_long_since.entry(context.machine).or_insert(context.now) > COMPACTED_WITHIN
         {
             let kept = sizes.kept_entries;
             return Err(format!("its log holds {kept} entries that are applied, and {allowed} would do"));
         }
-        let fresh = sizes.fresh_bytes.saturating_sub(sizes.largest_fresh);
-        if fresh > self.fresh_bytes || sizes.cached_bytes > self.cached_bytes {
-            return Err(format!("it keeps {fresh} bytes for the application and {} in its cache", sizes.cached_bytes));
+        let unapplied = sizes.buffered_bytes.saturating_sub(sizes.largest_buffered_bytes);
+        if unapplied > self.unapplied_bytes_max || sizes.cached_bytes > self.cached_bytes_max {
+            return Err(format!(
+                "it keeps {unapplied} bytes for the application and {} in its cache",
+                sizes.cached_bytes
+            ));
         }
         Ok(())
     }

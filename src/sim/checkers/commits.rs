@@ -2,35 +2,35 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, EventContext, Kept, Verdict};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::sim::event::MachineEvent;
 use crate::sim::trace::hash_of;
 
 #[derive(Default)]
 pub struct Commits {
     applied: BTreeMap<u64, u64>,
-    through: BTreeMap<usize, u64>,
+    applied_indexes: BTreeMap<usize, u64>,
 }
 
 impl Checker for Commits {
-    fn recovered(&mut self, kept: &Kept) -> Verdict {
+    fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         self.applied.split_off(&(kept.through + 1));
         Ok(())
     }
 
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Started { application: index, .. } | MachineEvent::Restored { index } => {
-                self.through.insert(context.machine, *index);
+                self.applied_indexes.insert(context.machine, *index);
             }
             MachineEvent::Applied { applied } => {
                 self.applied.insert(applied.index, hash_of(applied.command.as_bytes()));
             }
-            MachineEvent::Reached { through } => {
-                self.through.insert(context.machine, *through);
+            MachineEvent::AppliedThrough { through } => {
+                self.applied_indexes.insert(context.machine, *through);
             }
             MachineEvent::Commits { after, through, entries } => {
-                let reached = self.through.get(&context.machine).copied().unwrap_or(0);
+                let reached = self.applied_indexes.get(&context.machine).copied().unwrap_or(0);
                 if through > after && *through > reached {
                     return Err(format!("it read through {through}, and has applied through {reached}"));
                 }

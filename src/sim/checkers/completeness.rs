@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, EventContext, Kept, Verdict};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::sim::event::MachineEvent;
 
 #[derive(Default)]
@@ -14,26 +14,26 @@ pub struct Completeness {
 }
 
 impl Checker for Completeness {
-    fn recovered(&mut self, kept: &Kept) -> Verdict {
+    fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         self.committed = self.committed.filter(|(index, ..)| *index <= kept.through);
         self.leaders.clear();
         Ok(())
     }
 
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
-            MachineEvent::Reached { through } => {
-                let Some(link) = context.logs.at(context.machine, *through) else { return Ok(()) };
+            MachineEvent::AppliedThrough { through } => {
+                let Some(entry) = context.logs.at(context.machine, *through) else { return Ok(()) };
                 if self.committed.is_none_or(|(index, ..)| index < *through) {
-                    self.committed = Some((*through, link.term, link.chain));
+                    self.committed = Some((*through, entry.term, entry.chain));
                 }
             }
             MachineEvent::Leads { term } if self.leaders.insert(*term, context.machine).is_none() => {
                 let Some((index, committed_term, chain)) = self.committed else { return Ok(()) };
-                let has = context.logs.at(context.machine, index).map(|link| link.chain);
+                let leader_hash = context.logs.at(context.machine, index).map(|entry| entry.chain);
                 // The leader may have compacted this entry: then its snapshot contains it.
-                let is_behind = index < context.logs.first(context.machine);
-                if committed_term < *term && !is_behind && has != Some(chain) {
+                let is_compacted = index < context.logs.begin_index(context.machine);
+                if committed_term < *term && !is_compacted && leader_hash != Some(chain) {
                     return Err(format!("leader in term {term}, it lacks what was committed through {index}"));
                 }
             }

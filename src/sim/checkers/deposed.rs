@@ -4,7 +4,7 @@
 use super::{Checker, EventContext, Verdict};
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
-use crate::sim::plan::{Plan, LED_FROM};
+use crate::sim::plan::{Plan, LEADER_ELECTED_BY};
 
 pub struct Deposed {
     keeps_leader: bool,
@@ -20,10 +20,10 @@ impl Deposed {
 }
 
 impl Checker for Deposed {
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         let MachineEvent::Leads { term } = event else { return Ok(()) };
         match self.leader.replace((context.machine, *term)) {
-            Some((leader, before)) if before < *term && self.keeps_leader && context.now >= LED_FROM => {
+            Some((leader, before)) if before < *term && self.keeps_leader && context.now >= LEADER_ELECTED_BY => {
                 Err(format!("it leads in term {term}, but no fault has deposed machine {leader} of term {before}"))
             }
             _ => Ok(()),

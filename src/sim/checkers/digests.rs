@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, EventContext, Kept, Verdict};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::BOOTSTRAP;
 use crate::sim::event::MachineEvent;
 
@@ -13,14 +13,14 @@ pub struct Digests {
 }
 
 impl Checker for Digests {
-    fn recovered(&mut self, kept: &Kept) -> Verdict {
+    fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         self.engine.split_off(&(kept.through + 1));
         self.application.split_off(&(kept.through + 1));
         Ok(())
     }
 
-    fn see(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
-        let (digests, applied, digest, of) = match event {
+    fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
+        let (digests, applied, digest, component) = match event {
             // Before a node has applied anything, its members are those that it was started with, so nodes may differ.
             MachineEvent::Digest { applied, .. } if *applied <= BOOTSTRAP.0 => return Ok(()),
             MachineEvent::Digest { applied, digest } => (&mut self.engine, applied, digest, "engine"),
@@ -30,7 +30,9 @@ impl Checker for Digests {
             _ => return Ok(()),
         };
         if digests.entry(*applied).or_insert(*digest) != digest {
-            return Err(format!("through entry {applied}, the state of its {of} differs from that of other nodes"));
+            return Err(format!(
+                "through entry {applied}, the state of its {component} differs from that of other nodes"
+            ));
         }
         Ok(())
     }

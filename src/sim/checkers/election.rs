@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, EventContext, Kept, Verdict};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
@@ -10,14 +10,14 @@ use crate::sim::network::MachineId;
 pub struct Election(BTreeMap<u64, MachineId>);
 
 impl Checker for Election {
-    fn recovered(&mut self, _: &Kept) -> Verdict {
+    fn on_recovery(&mut self, _: &RecoveredLog) -> Verdict {
         // Lost machines may have led in terms that the recovered machine does not know, so the cluster may use these
         // terms again.
         self.0.clear();
         Ok(())
     }
 
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         let MachineEvent::Leads { term } = event else { return Ok(()) };
         let leader = *self.0.entry(*term).or_insert(context.machine);
         if leader != context.machine {

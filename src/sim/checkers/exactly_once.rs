@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, EventContext, Kept, Verdict};
-use crate::sim::event::{Ended, MachineEvent};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
+use crate::sim::event::{CallOutcome, MachineEvent};
 use crate::sim::objects::decode;
 
 #[derive(Default)]
@@ -13,12 +13,12 @@ pub struct ExactlyOnce {
 }
 
 impl Checker for ExactlyOnce {
-    fn recovered(&mut self, kept: &Kept) -> Verdict {
+    fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         self.applied.retain(|_, index| *index <= kept.through);
         Ok(())
     }
 
-    fn see(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Applied { applied } => {
                 let Some((call, _)) = decode(applied.command.payload()) else {
@@ -29,7 +29,7 @@ impl Checker for ExactlyOnce {
                     return Err(format!("call {call} was applied at {first} and at {}", applied.index));
                 }
             }
-            MachineEvent::CallEnded { call, how: Ended::Answered { index: Some(index), .. } }
+            MachineEvent::CallEnded { call, how: CallOutcome::Answered { index: Some(index), .. } }
                 if self.applied.get(call) != Some(index) =>
             {
                 return Err(format!("call {call} was answered for entry {index}, which is not its own"));

@@ -15,11 +15,11 @@ pub struct Followers {
 }
 
 impl Checker for Followers {
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         if matches!(event, MachineEvent::Started { .. }) {
             self.matched.retain(|(machine, _), _| *machine != context.machine);
         }
-        let MachineEvent::Follow { term, last, peers } = event else { return Ok(()) };
+        let MachineEvent::FollowerProgress { term, last, peers } = event else { return Ok(()) };
         for peer in *peers {
             let before = self.matched.insert((context.machine, peer.id), (*term, peer.matched));
             let before = before.filter(|(in_term, _)| in_term == term).map_or(0, |(_, matched)| matched);

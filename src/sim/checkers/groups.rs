@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checker, EventContext, Kept, Verdict};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::GroupId;
 use crate::sim::clock::SECOND;
-use crate::sim::event::{Ended, Ending, MachineEvent};
-use crate::sim::plan::HEALED;
+use crate::sim::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::sim::plan::HEALED_AT;
 
-/// A group counts as broken if it got at least this many calls after the cluster had time to recover, and answered
-/// none. Fewer calls prove nothing, because some have short deadlines.
-const SILENT: u64 = 6;
+/// A group counts as broken if it got at least this many calls after the cluster had time to recover, and answered none
+/// of them. Fewer calls prove nothing, because some have short deadlines.
+const UNANSWERED_CALLS_MIN: u64 = 6;
 
 #[derive(Default)]
 pub struct GroupsChecker {
@@ -20,29 +20,29 @@ pub struct GroupsChecker {
     /// Groups that a client has removed, or may have.
     removed: BTreeSet<GroupId>,
     /// For each proposed number: its group, and how its call has ended.
-    calls: BTreeMap<u64, (GroupId, Option<Ended>)>,
+    calls: BTreeMap<u64, (GroupId, Option<CallOutcome>)>,
     /// The number at each index of a group.
     applied: BTreeMap<(GroupId, u64), u64>,
     /// The group and index at which each number was applied.
-    places: BTreeMap<u64, (GroupId, u64)>,
+    positions: BTreeMap<u64, (GroupId, u64)>,
     /// A hash of each group's state after an index.
     digests: BTreeMap<(GroupId, u64), u64>,
     /// For each group: how many calls began, and how many were answered, after the cluster had time to recover.
-    late: BTreeMap<GroupId, (u64, u64)>,
+    late_calls: BTreeMap<GroupId, (u64, u64)>,
 }
 
 impl GroupsChecker {
-    fn applied(&mut self, group: GroupId, index: u64, number: u64) -> Verdict {
+    fn check_applied(&mut self, group: GroupId, index: u64, number: u64) -> Verdict {
         let first = *self.applied.entry((group, index)).or_insert(number);
         if first != number {
             return Err(format!("entry {index} of group {group} is {number} here, and {first} elsewhere"));
         }
-        let place = *self.places.entry(number).or_insert((group, index));
-        if place != (group, index) {
-            return Err(format!("{number} was applied at entry {index} of group {group}, and at {place:?}"));
+        let position = *self.positions.entry(number).or_insert((group, index));
+        if position != (group, index) {
+            return Err(format!("{number} was applied at entry {index} of group {group}, and at {position:?}"));
         }
         match self.calls.get(&number) {
-            Some((called, Some(Ended::NotCommitted))) if *called == group => {
+            Some((called, Some(CallOutcome::NotCommitted))) if *called == group => {
                 Err(format!("{number} was applied to group {group}, though its call ended as not committed"))
             }
             Some((called, _)) if *called == group => Ok(()),
@@ -52,8 +52,8 @@ impl GroupsChecker {
 }
 
 impl Checker for GroupsChecker {
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
-        let is_late = context.now > HEALED + 5 * SECOND;
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+        let is_late = context.now > HEALED_AT + 5 * SECOND;
         match event {
             MachineEvent::GroupRemoval { group } => {
                 self.removed.insert(*group);
@@ -68,10 +68,10 @@ impl Checker for GroupsChecker {
             }
             MachineEvent::GroupCalled { group, number } => {
                 self.calls.insert(*number, (*group, None));
-                self.late.entry(*group).or_default().0 += u64::from(is_late);
+                self.late_calls.entry(*group).or_default().0 += u64::from(is_late);
             }
-            MachineEvent::GroupApplied { group, index, number } => return self.applied(*group, *index, *number),
-            MachineEvent::GroupReached { group, through, digest }
+            MachineEvent::GroupApplied { group, index, number } => return self.check_applied(*group, *index, *number),
+            MachineEvent::GroupAppliedThrough { group, through, digest }
                 if self.digests.entry((*group, *through)).or_insert(*digest) != digest =>
             {
                 return Err(format!("through entry {through}, the state of group {group} differs elsewhere"));
@@ -79,9 +79,10 @@ impl Checker for GroupsChecker {
             MachineEvent::GroupCallEnded { number, how } => {
                 let Some((group, ended)) = self.calls.get_mut(number) else { return Ok(()) };
                 *ended = Some(*how);
-                let is_answered = matches!(how, Ended::Answered { .. } | Ended::AppliedWithoutResult { .. });
-                self.late.entry(*group).or_default().1 += u64::from(is_late && is_answered);
-                if *how == Ended::NotCommitted && self.places.contains_key(number) {
+                let is_answered =
+                    matches!(how, CallOutcome::Answered { .. } | CallOutcome::AppliedWithoutResult { .. });
+                self.late_calls.entry(*group).or_default().1 += u64::from(is_late && is_answered);
+                if *how == CallOutcome::NotCommitted && self.positions.contains_key(number) {
                     return Err(format!("{number} was applied to group {group}, and its call ends as not committed"));
                 }
             }
@@ -91,21 +92,22 @@ impl Checker for GroupsChecker {
     }
 
     /// A recovery may lose entries, and whole groups.
-    fn recovered(&mut self, _: &Kept) -> Verdict {
+    fn on_recovery(&mut self, _: &RecoveredLog) -> Verdict {
         let calls = std::mem::take(&mut self.calls).into_iter().map(|(number, (group, _))| (number, (group, None)));
         let removed = std::mem::take(&mut self.removed);
         *self = Self { calls: calls.collect(), removed, ..Self::default() };
         Ok(())
     }
 
-    fn end(&mut self, ending: &Ending) -> Verdict {
-        if !ending.recovers {
+    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+        if !ending.must_recover {
             return Ok(());
         }
-        let is_silent = |(calls, answered): (u64, u64)| calls >= SILENT && answered == 0;
-        let is_gone = |group| self.removed.contains(group) || ending.lost.contains(group);
-        let silent = self.late.iter().find(|(group, late)| is_silent(**late) && !is_gone(group));
-        if let Some((group, (calls, _))) = silent {
+        let is_unresponsive = |(calls, answered): (u64, u64)| calls >= UNANSWERED_CALLS_MIN && answered == 0;
+        let is_gone = |group| self.removed.contains(group) || ending.lost_groups.contains(group);
+        let unresponsive =
+            self.late_calls.iter().find(|(group, late_calls)| is_unresponsive(**late_calls) && !is_gone(group));
+        if let Some((group, (calls, _))) = unresponsive {
             return Err(format!("none of {calls} late calls to group {group} was answered"));
         }
         let mut final_states = BTreeMap::<_, Vec<_>>::new();
@@ -114,9 +116,9 @@ impl Checker for GroupsChecker {
                 .iter()
                 .for_each(|(group, final_state)| final_states.entry(group).or_default().push((machine, final_state)));
         }
-        for (group, final_states) in final_states.into_iter().filter(|(group, _)| !ending.lost.contains(group)) {
-            let is_one = final_states.windows(2).all(|pair| pair[0].1 == pair[1].1);
-            if !is_one || final_states.len() != ending.replicas {
+        for (group, final_states) in final_states.into_iter().filter(|(group, _)| !ending.lost_groups.contains(group)) {
+            let are_equal = final_states.windows(2).all(|pair| pair[0].1 == pair[1].1);
+            if !are_equal || final_states.len() != ending.replicas {
                 let replicas = ending.replicas;
                 return Err(format!(
                     "group {group} ends with {final_states:?}, and is to have {replicas} equal replicas"

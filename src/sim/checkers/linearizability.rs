@@ -4,24 +4,24 @@
 use std::collections::BTreeMap;
 
 use super::linearizable::{check, HistoryCall};
-use super::{Checker, EventContext, Judged, Kept, Verdict};
+use super::{Checker, EventContext, HistoryCounts, RecoveredLog, Verdict};
 use crate::sim::clock::Time;
-use crate::sim::event::{Ended, Ending, MachineEvent};
+use crate::sim::event::{CallOutcome, FinalClusterState, MachineEvent};
 use crate::sim::objects::{kind, Key, ObjectAction, Operation};
 
 #[derive(Default)]
 pub struct Linearizability {
-    open: BTreeMap<u64, (Operation, Time)>,
+    pending: BTreeMap<u64, (Operation, Time)>,
     histories: BTreeMap<Key, Vec<HistoryCall>>,
     /// Objects with lower keys were used before a recovery, which may have lost some of their changes: later calls on
     /// them are ignored.
     fresh_keys: Key,
-    judged: Judged,
+    judged: HistoryCounts,
 }
 
 impl Linearizability {
-    fn judge(&mut self) -> Verdict {
-        for (operation, called) in std::mem::take(&mut self.open).into_values() {
+    fn check_histories(&mut self) -> Verdict {
+        for (operation, called) in std::mem::take(&mut self.pending).into_values() {
             if operation.action != ObjectAction::Read {
                 let call = HistoryCall { called, ended: None, action: operation.action, answer: None };
                 self.histories.entry(operation.key).or_default().push(call);
@@ -44,21 +44,21 @@ impl Linearizability {
 }
 
 impl Checker for Linearizability {
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Called { call, operation, .. } if operation.key >= self.fresh_keys => {
-                self.open.insert(*call, (*operation, context.now));
+                self.pending.insert(*call, (*operation, context.now));
             }
             MachineEvent::CallEnded { call, how } => {
-                let Some((operation, called)) = self.open.remove(call) else { return Ok(()) };
+                let Some((operation, called)) = self.pending.remove(call) else { return Ok(()) };
                 let history = self.histories.entry(operation.key).or_default();
                 let action = operation.action;
                 match how {
-                    Ended::Answered { answer, .. } => {
+                    CallOutcome::Answered { answer, .. } => {
                         history.push(HistoryCall { called, ended: Some(context.now), action, answer: Some(*answer) });
                     }
                     // A call without effect cannot contradict the others.
-                    Ended::NotCommitted => {}
+                    CallOutcome::NotCommitted => {}
                     _ if action == ObjectAction::Read => {}
                     _ => history.push(HistoryCall { called, ended: None, action, answer: None }),
                 }
@@ -69,20 +69,20 @@ impl Checker for Linearizability {
     }
 
     /// A call on a node outside the cluster may take effect once that node has become a member.
-    fn looks_at_outsiders(&self) -> bool {
+    fn sees_outsiders(&self) -> bool {
         true
     }
 
-    fn recovered(&mut self, kept: &Kept) -> Verdict {
-        self.fresh_keys = kept.recovered.fresh_keys;
-        self.judge()
+    fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
+        self.fresh_keys = kept.recovered.first_unused_key;
+        self.check_histories()
     }
 
-    fn judged(&self) -> Option<Judged> {
+    fn history_counts(&self) -> Option<HistoryCounts> {
         Some(self.judged)
     }
 
-    fn end(&mut self, _: &Ending) -> Verdict {
-        self.judge()
+    fn on_end(&mut self, _: &FinalClusterState) -> Verdict {
+        self.check_histories()
     }
 }

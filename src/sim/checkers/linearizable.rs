@@ -27,7 +27,7 @@ pub const UNDECIDED_PER_MILLE_MAX: u64 = 20;
 
 /// Whether too many of these histories are undecided.
 #[cfg(feature = "mutants")]
-pub fn shows_too_little(undecided: u64, histories: u64) -> bool {
+pub fn are_too_many_undecided(undecided: u64, histories: u64) -> bool {
     undecided * 1000 > histories * UNDECIDED_PER_MILLE_MAX
 }
 
@@ -56,13 +56,13 @@ impl std::fmt::Display for HistoryCall {
 pub fn check(key: Key, history: &[HistoryCall]) -> Option<bool> {
     let mut calls = history.to_vec();
     calls.sort_by_key(|call| (call.called, call.ended));
-    make_anonymous(&mut calls);
-    let mut search = Search { calls: &calls, tried: HashSet::new(), steps: 0 };
+    merge_unobserved_values(&mut calls);
+    let mut search = Search { calls: &calls, visited: HashSet::new(), steps: 0 };
     search.run(Object::new(key))
 }
 
 /// Replaces all pushed values that appear in no answer by one value.
-fn make_anonymous(calls: &mut [HistoryCall]) {
+fn merge_unobserved_values(calls: &mut [HistoryCall]) {
     let returned = calls.iter().filter_map(|call| call.answer.flatten()).collect::<HashSet<_>>();
     let unused = (0..).find(|value| !returned.contains(value)).unwrap_or_default();
     for call in calls {
@@ -73,11 +73,11 @@ fn make_anonymous(calls: &mut [HistoryCall]) {
 }
 
 /// The calls that have taken effect, one bit for each.
-type Taken = Vec<u64>;
+type ChosenCalls = Vec<u64>;
 
 struct Search<'a> {
     calls: &'a [HistoryCall],
-    tried: HashSet<(Taken, Object)>,
+    visited: HashSet<(ChosenCalls, Object)>,
     steps: usize,
 }
 
@@ -95,7 +95,7 @@ struct Step {
 
 impl Search<'_> {
     fn run(&mut self, mut object: Object) -> Option<bool> {
-        let mut taken: Taken = vec![0; self.calls.len().div_ceil(64)];
+        let mut chosen: ChosenCalls = vec![0; self.calls.len().div_ceil(64)];
         let mut path: Vec<Step> = Vec::new();
         let mut ended_left = self.calls.iter().filter(|call| call.ended.is_some()).count();
         let mut from = 0;
@@ -107,10 +107,10 @@ impl Search<'_> {
             if self.steps > STEPS_MAX {
                 return None;
             }
-            match self.next(&taken, &object, from) {
+            match self.next(&chosen, &object, from) {
                 Some((turn, after)) => {
                     let call = turn % self.calls.len();
-                    taken[call / 64] |= 1 << (call % 64);
+                    chosen[call / 64] |= 1 << (call % 64);
                     ended_left -= usize::from(self.calls[call].ended.is_some());
                     path.push(Step { turn, before: std::mem::replace(&mut object, after) });
                     from = 0;
@@ -118,7 +118,7 @@ impl Search<'_> {
                 None => {
                     let Some(Step { turn, before }) = path.pop() else { return Some(false) };
                     let call = turn % self.calls.len();
-                    taken[call / 64] &= !(1 << (call % 64));
+                    chosen[call / 64] &= !(1 << (call % 64));
                     ended_left += usize::from(self.calls[call].ended.is_some());
                     object = before;
                     // A call that changes nothing cannot have caused the dead end, so no other call is tried here.
@@ -130,11 +130,11 @@ impl Search<'_> {
 
     /// The turn of the next call that can take effect, `from` or later, and the object's state after that call. A turn
     /// is `round * calls.len() + call`.
-    fn next(&mut self, taken: &Taken, object: &Object, from: usize) -> Option<(usize, Object)> {
-        let is_taken = |call: usize| taken[call / 64] >> (call % 64) & 1 == 1;
+    fn next(&mut self, chosen: &ChosenCalls, object: &Object, from: usize) -> Option<(usize, Object)> {
+        let is_chosen = |call: usize| chosen[call / 64] >> (call % 64) & 1 == 1;
         let mut earliest_end = Time::MAX;
         for (at, call) in self.calls.iter().enumerate() {
-            if is_taken(at) {
+            if is_chosen(at) {
                 continue;
             }
             // Calls are sorted by their start: this call and all later ones began after `earliest_end`.
@@ -143,17 +143,18 @@ impl Search<'_> {
             }
             earliest_end = earliest_end.min(call.ended.unwrap_or(Time::MAX));
         }
-        // Calls that have ended come first: they restrict the search most, and usually need no others to explain them.
+        // Calls that have ended come first: they restrict the search most, and their answers usually fit without any
+        // call of unknown outcome.
         let count = self.calls.len();
         for turn in from..ROUNDS * count {
             let (round, at) = (turn / count, turn % count);
             let call = self.calls[at];
             let is_its_turn = call.ended.is_some() == (round <= ENDED);
-            if !is_its_turn || call.called > earliest_end || is_taken(at) {
+            if !is_its_turn || call.called > earliest_end || is_chosen(at) {
                 continue;
             }
             let is_the_same = |other: &HistoryCall| other.ended.is_none() && other.action == call.action;
-            if round > ENDED && (0..at).any(|earlier| is_the_same(&self.calls[earlier]) && !is_taken(earlier)) {
+            if round > ENDED && (0..at).any(|earlier| is_the_same(&self.calls[earlier]) && !is_chosen(earlier)) {
                 continue;
             }
             let mut after = object.clone();
@@ -165,9 +166,9 @@ impl Search<'_> {
             if round == READ_ONLY && (call.answer.is_none() || after != *object) {
                 continue;
             }
-            let mut then = taken.clone();
-            then[at / 64] |= 1 << (at % 64);
-            if self.tried.insert((then, after.clone())) {
+            let mut chosen_after = chosen.clone();
+            chosen_after[at / 64] |= 1 << (at % 64);
+            if self.visited.insert((chosen_after, after.clone())) {
                 return Some((turn, after));
             }
             if round == READ_ONLY {
@@ -191,7 +192,7 @@ mod tests {
         HistoryCall { called, ended: Some(ended), action, answer: Some(answer) }
     }
 
-    fn unknown(called: Time, action: ObjectAction) -> HistoryCall {
+    fn unanswered_call(called: Time, action: ObjectAction) -> HistoryCall {
         HistoryCall { called, ended: None, action, answer: None }
     }
 
@@ -209,15 +210,15 @@ mod tests {
     #[test]
     fn two_reads_one_after_the_other_do_not_go_back() {
         let write = call(0, 100, ObjectAction::Write(7), None);
-        let forth = [write, call(10, 20, ObjectAction::Read, None), call(30, 40, ObjectAction::Read, Some(7))];
-        assert_eq!(check(REGISTER, &forth), Some(true));
+        let forward = [write, call(10, 20, ObjectAction::Read, None), call(30, 40, ObjectAction::Read, Some(7))];
+        assert_eq!(check(REGISTER, &forward), Some(true));
         let back = [write, call(10, 20, ObjectAction::Read, Some(7)), call(30, 40, ObjectAction::Read, None)];
         assert_eq!(check(REGISTER, &back), Some(false));
     }
 
     #[test]
-    fn a_call_of_unknown_end_may_take_effect_late_or_never() {
-        let lost = unknown(0, ObjectAction::Add(5));
+    fn a_call_with_unknown_outcome_may_take_effect_late_or_never() {
+        let lost = unanswered_call(0, ObjectAction::Add(5));
         let read = |at, value| call(at, at + 5, ObjectAction::Read, Some(value));
         assert_eq!(check(COUNTER, &[lost, read(10, 0), read(20, 0)]), Some(true));
         assert_eq!(check(COUNTER, &[lost, read(10, 0), read(20, 5)]), Some(true));
@@ -236,9 +237,9 @@ mod tests {
     }
 
     #[test]
-    fn many_calls_at_once_are_judged_in_reasonable_time() {
+    fn many_concurrent_calls_are_checked_in_reasonable_time() {
         let adds = (0..60).map(|at| call(at, 1000 + at, ObjectAction::Add(1), Some(at + 1)));
-        let lost = (0..10).map(|at| unknown(at, ObjectAction::Add(1)));
+        let lost = (0..10).map(|at| unanswered_call(at, ObjectAction::Add(1)));
         let history = adds.chain(lost).collect::<Vec<_>>();
         assert_eq!(check(COUNTER, &history), Some(true));
     }
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_the_search_short_changes_no_verdict() {
+    fn shortcuts_of_the_search_change_no_verdict() {
         let mut verdicts = [0, 0];
         for seed in 0..6000 {
             let mut rng = fastrand::Rng::with_seed(seed);
@@ -293,9 +294,9 @@ mod tests {
     }
 
     #[test]
-    fn pushes_and_pops_of_unknown_end_are_judged_in_reasonable_time() {
-        let lost =
-            (0..24).map(|at| unknown(at, if at % 3 == 0 { ObjectAction::Pop } else { ObjectAction::Push(1000 + at) }));
+    fn pushes_and_pops_with_unknown_outcome_are_checked_in_reasonable_time() {
+        let lost = (0..24)
+            .map(|at| unanswered_call(at, if at % 3 == 0 { ObjectAction::Pop } else { ObjectAction::Push(1000 + at) }));
         let known = (0..40).map(|at| {
             let called = 100 + 10 * at;
             match at % 2 {

@@ -3,20 +3,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checker, EventContext, Kept, Verdict};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{Ending, MachineEvent};
-use crate::sim::network::{MachineId, REMOTES};
+use crate::sim::event::{FinalClusterState, MachineEvent};
+use crate::sim::network::{MachineId, FIRST_REMOTE};
 
 #[derive(Default)]
 pub struct LocksChecker {
-    names: BTreeMap<u64, Name>,
+    locks: BTreeMap<u64, LockState>,
 }
 
 #[derive(Default)]
-struct Name {
+struct LockState {
     /// Machines that wait for the lock or hold it.
-    wanted_by: BTreeSet<MachineId>,
+    requested_by: BTreeSet<MachineId>,
     /// Machines that may rely on the lock, and until when: by then they have cancelled their work.
     held_by: BTreeMap<MachineId, Time>,
     /// The highest fencing token, and the machine that got it.
@@ -26,49 +26,50 @@ struct Name {
     ticks: BTreeMap<u64, u64>,
 }
 
-impl Name {
-    fn leaves(&mut self, machine: MachineId) {
-        self.wanted_by.remove(&machine);
+impl LockState {
+    fn remove_machine(&mut self, machine: MachineId) {
+        self.requested_by.remove(&machine);
         self.held_by.remove(&machine);
     }
 }
 
 impl Checker for LocksChecker {
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         let (machine, now) = (context.machine, context.now);
         match event {
-            MachineEvent::Stopped { .. } => self.names.values_mut().for_each(|name| name.leaves(machine)),
-            MachineEvent::WantsLock { name } => {
-                self.names.entry(*name).or_default().wanted_by.insert(machine);
+            MachineEvent::Stopped { .. } => self.locks.values_mut().for_each(|lock| lock.remove_machine(machine)),
+            MachineEvent::RequestsLock { name } => {
+                self.locks.entry(*name).or_default().requested_by.insert(machine);
             }
-            MachineEvent::LeavesLock { name } => self.names.entry(*name).or_default().leaves(machine),
+            MachineEvent::LeavesLock { name } => self.locks.entry(*name).or_default().remove_machine(machine),
             MachineEvent::RefusedLock { name } => {
-                let is_free = self.names.get(name).is_none_or(|it| it.wanted_by.iter().all(|other| *other == machine));
+                let is_free =
+                    self.locks.get(name).is_none_or(|it| it.requested_by.iter().all(|other| *other == machine));
                 if is_free {
                     return Err(format!("it is refused lock {name}, which no other client wants"));
                 }
             }
             MachineEvent::HoldsLock { name: key, token, until } => {
-                let name = self.names.entry(*key).or_default();
-                if (*token, machine) != name.newest {
-                    if *token <= name.newest.0 {
-                        let (newest, whose) = name.newest;
+                let lock = self.locks.entry(*key).or_default();
+                if (*token, machine) != lock.newest {
+                    if *token <= lock.newest.0 {
+                        let (newest, holder) = lock.newest;
                         return Err(format!(
-                            "it holds lock {key} with token {token}, and machine {whose} had {newest}"
+                            "it holds lock {key} with token {token}, and machine {holder} had {newest}"
                         ));
                     }
-                    if let Some((other, until)) = name.held_by.iter().find(|(_, until)| **until > now) {
+                    if let Some((other, until)) = lock.held_by.iter().find(|(_, until)| **until > now) {
                         let left = (*until - now) as f64 / SECOND as f64;
                         return Err(format!(
                             "it holds lock {key}, which machine {other} holds for another {left:.3} s"
                         ));
                     }
-                    name.newest = (*token, machine);
+                    lock.newest = (*token, machine);
                 }
-                name.held_by.insert(machine, *until);
+                lock.held_by.insert(machine, *until);
             }
-            MachineEvent::Ticked { name: key, at_ns, token } => {
-                let ticks = &mut self.names.entry(*key).or_default().ticks;
+            MachineEvent::ClaimedTick { name: key, at_ns, token } => {
+                let ticks = &mut self.locks.entry(*key).or_default().ticks;
                 let earlier = ticks.range(..*token).next_back().filter(|(_, at)| **at >= *at_ns);
                 let later = ticks.range(*token..).next().filter(|(_, at)| **at <= *at_ns);
                 if let Some((other, at)) = earlier.or(later) {
@@ -83,20 +84,23 @@ impl Checker for LocksChecker {
     }
 
     /// A recovery cannot stop the nodes that it leaves behind: only fencing tokens protect against them (rule M3).
-    fn recovered(&mut self, kept: &Kept) -> Verdict {
-        for name in self.names.values_mut() {
-            kept.recovered.outsiders.iter().for_each(|machine| name.leaves(*machine));
+    fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
+        for lock in self.locks.values_mut() {
+            kept.recovered.outsiders.iter().for_each(|machine| lock.remove_machine(*machine));
             // Ticks whose claims the recovered log has lost may be claimed again.
-            name.ticks.clear();
+            lock.ticks.clear();
         }
         Ok(())
     }
 
-    fn end(&mut self, ending: &Ending) -> Verdict {
-        let runs =
-            |machine: &MachineId| *machine >= REMOTES || ending.healthy.iter().any(|(healthy, _)| healthy == machine);
-        for (key, name) in &self.names {
-            if let Some(machine) = name.wanted_by.iter().find(|machine| runs(machine)).filter(|_| ending.recovers) {
+    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+        let runs = |machine: &MachineId| {
+            *machine >= FIRST_REMOTE || ending.healthy.iter().any(|(healthy, _)| healthy == machine)
+        };
+        for (key, lock) in &self.locks {
+            if let Some(machine) =
+                lock.requested_by.iter().find(|machine| runs(machine)).filter(|_| ending.must_recover)
+            {
                 return Err(format!("machine {machine} still waits for lock {key}, or holds it"));
             }
         }

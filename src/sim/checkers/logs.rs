@@ -7,7 +7,7 @@ use raft::eraftpb::Entry;
 use crate::engine::BOOTSTRAP;
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
-use crate::sim::trace::{hash_of, mixed};
+use crate::sim::trace::{hash_of, hash_pair};
 
 /// One entry of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,13 +19,13 @@ pub struct ChainedEntry {
 }
 
 /// The hash of a new log, which begins after [`BOOTSTRAP`].
-const NOTHING: u64 = 0;
+const EMPTY_LOG_HASH: u64 = 0;
 
 #[derive(Debug)]
 struct Log {
     /// The last entry before the log's beginning: its index, term and hash.
     begin: (u64, ChainedEntry),
-    links: Vec<ChainedEntry>,
+    chained_entries: Vec<ChainedEntry>,
 }
 
 /// The logs of all machines.
@@ -39,7 +39,7 @@ pub struct Logs {
 
 impl Logs {
     /// Updates the logs from an event.
-    pub fn see(&mut self, machine: MachineId, event: &MachineEvent) {
+    pub fn on_event(&mut self, machine: MachineId, event: &MachineEvent) {
         match event {
             MachineEvent::Started { begin, log, .. } => {
                 self.begin(machine, *begin);
@@ -53,22 +53,24 @@ impl Logs {
 
     fn begin(&mut self, machine: MachineId, begin: (u64, u64)) {
         let (index, term) = begin;
-        let known = if begin == BOOTSTRAP { Some(NOTHING) } else { self.seen.get(&begin).copied() };
+        let known = if begin == BOOTSTRAP { Some(EMPTY_LOG_HASH) } else { self.seen.get(&begin).copied() };
         // If no machine ever had this entry, a unique hash ensures that nothing after it matches.
-        let chain = known.unwrap_or_else(|| mixed(index, mixed(term, machine as u64)));
-        self.machines.insert(machine, Log { begin: (index, ChainedEntry { term, chain }), links: Vec::new() });
+        let chain = known.unwrap_or_else(|| hash_pair(index, hash_pair(term, machine as u64)));
+        self.machines
+            .insert(machine, Log { begin: (index, ChainedEntry { term, chain }), chained_entries: Vec::new() });
     }
 
     fn append(&mut self, machine: MachineId, entries: &[Entry]) {
         let Some(log) = self.machines.get_mut(&machine) else { return };
         for entry in entries {
             let at = entry.index.saturating_sub(log.begin.0 + 1) as usize;
-            log.links.truncate(at);
-            let before = log.links.last().map_or(log.begin.1.chain, |link| link.chain);
-            let content = mixed(hash_of(&entry.data), mixed(entry.entry_type as u64, mixed(entry.term, entry.index)));
-            let link = ChainedEntry { term: entry.term, chain: mixed(before, content) };
-            self.seen.insert((entry.index, entry.term), link.chain);
-            log.links.push(link);
+            log.chained_entries.truncate(at);
+            let before = log.chained_entries.last().map_or(log.begin.1.chain, |chained| chained.chain);
+            let content =
+                hash_pair(hash_of(&entry.data), hash_pair(entry.entry_type as u64, hash_pair(entry.term, entry.index)));
+            let chained = ChainedEntry { term: entry.term, chain: hash_pair(before, content) };
+            self.seen.insert((entry.index, entry.term), chained.chain);
+            log.chained_entries.push(chained);
         }
     }
 
@@ -76,18 +78,18 @@ impl Logs {
     pub fn at(&self, machine: MachineId, index: u64) -> Option<ChainedEntry> {
         let log = self.machines.get(&machine)?;
         match index.checked_sub(log.begin.0 + 1) {
-            Some(at) => log.links.get(at as usize).copied(),
+            Some(at) => log.chained_entries.get(at as usize).copied(),
             None => (index == log.begin.0).then_some(log.begin.1),
         }
     }
 
     /// The index after which the log begins.
-    pub fn first(&self, machine: MachineId) -> u64 {
+    pub fn begin_index(&self, machine: MachineId) -> u64 {
         self.machines.get(&machine).map_or(BOOTSTRAP.0, |log| log.begin.0)
     }
 
     /// The last index.
-    pub fn last(&self, machine: MachineId) -> u64 {
-        self.machines.get(&machine).map_or(BOOTSTRAP.0, |log| log.begin.0 + log.links.len() as u64)
+    pub fn last_index(&self, machine: MachineId) -> u64 {
+        self.machines.get(&machine).map_or(BOOTSTRAP.0, |log| log.begin.0 + log.chained_entries.len() as u64)
     }
 }

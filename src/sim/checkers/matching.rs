@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::Entry;
 
-use super::{Checker, EventContext, Kept, Verdict};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
 /// An entry that is or was in a log.
-struct Seen {
+struct SeenEntry {
     chain: u64,
     /// The machine that had it first.
     by: MachineId,
@@ -24,17 +24,17 @@ struct Seen {
 
 /// The entries, by index and term.
 #[derive(Default)]
-pub struct Matching(BTreeMap<(u64, u64), Seen>);
+pub struct Matching(BTreeMap<(u64, u64), SeenEntry>);
 
 impl Matching {
     fn compare(&mut self, context: &EventContext, entries: &[Entry]) -> Verdict {
         for entry in entries {
-            let Some(link) = context.logs.at(context.machine, entry.index) else { continue };
+            let Some(chained) = context.logs.at(context.machine, entry.index) else { continue };
             let by = context.machine;
-            let new = Seen { chain: link.chain, by, is_shared: false };
+            let new = SeenEntry { chain: chained.chain, by, is_shared: false };
             let seen = self.0.entry((entry.index, entry.term)).or_insert(new);
             seen.is_shared |= seen.by != by;
-            if seen.chain != link.chain {
+            if seen.chain != chained.chain {
                 return Err(format!(
                     "entry {} of term {} is in two logs, and the logs differ there or before",
                     entry.index, entry.term
@@ -46,12 +46,12 @@ impl Matching {
 }
 
 impl Checker for Matching {
-    fn recovered(&mut self, kept: &Kept) -> Verdict {
+    fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         self.0.retain(|(index, _), _| *index <= kept.through);
         Ok(())
     }
 
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Started { log, .. } => {
                 // The log on a disk has no gaps.
@@ -61,14 +61,14 @@ impl Checker for Matching {
                 }
                 let machine = context.machine;
                 self.0.retain(|(index, term), seen| {
-                    let is_lost = || context.logs.at(machine, *index).is_none_or(|link| link.term != *term);
+                    let is_lost = || context.logs.at(machine, *index).is_none_or(|chained| chained.term != *term);
                     seen.by != machine || seen.is_shared || !is_lost()
                 });
                 self.compare(context, log)
             }
             MachineEvent::Appended { entries, .. } => {
                 let first = entries.first().map_or(0, |entry| entry.index);
-                let expected = context.logs.last(context.machine);
+                let expected = context.logs.last_index(context.machine);
                 let last = entries.last().map_or(0, |entry| entry.index);
                 if last != expected {
                     return Err(format!("entries {first} to {last} do not follow its log"));

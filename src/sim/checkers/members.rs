@@ -6,17 +6,17 @@ mod model;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::model::{EntryEffect, EntryOutcome, Model, ModelMembers};
-use super::{Checker, EventContext, Kept, Verdict};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::formation::Identity;
 use crate::engine::membership::{Change, Membership};
 use crate::engine::{NodeId, BOOTSTRAP};
-use crate::node::initiative::NAME;
+use crate::node::auto_changes::NAME_KEY;
 use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{ChangeEnded, Ending, MachineEvent, NodeView, Stopped};
+use crate::sim::event::{ChangeOutcome, FinalClusterState, MachineEvent, NodeView, StopReason};
 use crate::sim::plan::END;
 
 /// The time within which a joint configuration must be left.
-const LEFT_WITHIN: Time = 5 * SECOND;
+const JOINT_DURATION_MAX: Time = 5 * SECOND;
 
 #[derive(Default)]
 pub struct MembersChecker {
@@ -29,25 +29,25 @@ pub struct MembersChecker {
     states: BTreeMap<u64, ModelMembers>,
     /// When the last joint configuration was entered.
     joint_since: Time,
-    /// The indexes of commands that may be applied.
-    counts: BTreeSet<u64>,
-    /// What became of the membership changes in the log, by index.
+    /// The indexes of the commands that nodes may apply. Nodes must skip all other commands.
+    applicable: BTreeSet<u64>,
+    /// The outcomes of the membership changes in the log, by index.
     outcomes: BTreeMap<u64, (Vec<Change>, EntryOutcome)>,
     /// For each call whose change the model did not refuse: the index of its entry. A call is listed only if its number
-    /// is in the entry's metadata (`mark_of`).
-    stands: BTreeMap<u64, u64>,
+    /// is in the entry's metadata (`call_number_of`).
+    change_indexes: BTreeMap<u64, u64>,
     /// Pending calls, with the changes that they ask for.
     calls: BTreeMap<u64, Vec<Change>>,
     refused: BTreeSet<u64>,
     without_result: BTreeMap<u64, u64>,
     /// The data directory of each member.
-    bound: BTreeMap<NodeId, Identity>,
+    identities: BTreeMap<NodeId, Identity>,
     /// Nodes that stopped because they had been removed.
-    left: BTreeSet<NodeId>,
+    stopped_as_removed: BTreeSet<NodeId>,
 }
 
 impl MembersChecker {
-    fn follow(&mut self, context: &EventContext, view: &NodeView) -> Verdict {
+    fn check_members(&mut self, context: &EventContext, view: &NodeView) -> Verdict {
         let NodeView { cursors, conf, membership, .. } = *view;
         if self.states.is_empty() {
             if membership.version > BOOTSTRAP.0 {
@@ -59,12 +59,15 @@ impl MembersChecker {
         }
         while self.through < cursors.applied {
             let index = self.through + 1;
-            let Some(link) = context.logs.at(context.machine, index) else {
+            let Some(chained) = context.logs.at(context.machine, index) else {
                 return Err(format!("entry {index} is before this log's start, and in no other log"));
             };
             self.through = index;
-            let Some(effect) = self.effects.remove(&(index, link.term)) else {
-                return Err(format!("entry {index} of term {} is applied, and no machine has appended it", link.term));
+            let Some(effect) = self.effects.remove(&(index, chained.term)) else {
+                return Err(format!(
+                    "entry {index} of term {} is applied, and no machine has appended it",
+                    chained.term
+                ));
             };
             self.commit(context, index, effect)?;
             self.effects = self.effects.split_off(&(index, u64::MAX));
@@ -74,7 +77,7 @@ impl MembersChecker {
         state
             .map_or(Ok(()), |state| state.compare(conf, membership))
             .map_err(|why| format!("through {applied}, {why}"))?;
-        self.look_at_identities(membership)
+        self.check_identities(membership)
     }
 
     fn commit(&mut self, context: &EventContext, index: u64, effect: EntryEffect) -> Verdict {
@@ -87,13 +90,13 @@ impl MembersChecker {
             self.joint_since = context.now;
         }
         match effect {
-            EntryEffect::Command(_) if outcome == EntryOutcome::Took => drop(self.counts.insert(index)),
+            EntryEffect::Command(_) if outcome == EntryOutcome::Took => drop(self.applicable.insert(index)),
             EntryEffect::Changes(_, Some(changes), _) if outcome != EntryOutcome::Nothing => {
-                if let Some(call) = mark_of(&changes).filter(|_| outcome != EntryOutcome::Refused) {
+                if let Some(call) = call_number_of(&changes).filter(|_| outcome != EntryOutcome::Refused) {
                     if self.refused.contains(&call) {
                         return Err(format!("call {call} was refused, and takes effect at {index}"));
                     }
-                    if let Some(before) = self.stands.insert(call, index) {
+                    if let Some(before) = self.change_indexes.insert(call, index) {
                         return Err(format!("call {call} takes effect at {before} and at {index}"));
                     }
                 }
@@ -104,9 +107,9 @@ impl MembersChecker {
         Ok(())
     }
 
-    fn look_at_identities(&mut self, membership: &Membership) -> Verdict {
+    fn check_identities(&mut self, membership: &Membership) -> Verdict {
         for (id, member) in membership.members.iter().filter(|(_, member)| member.identity != 0) {
-            let owner = *self.bound.entry(*id).or_insert(member.identity);
+            let owner = *self.identities.entry(*id).or_insert(member.identity);
             if owner != member.identity {
                 return Err(format!("node {id} has another data directory than before"));
             }
@@ -118,39 +121,39 @@ impl MembersChecker {
         Ok(())
     }
 
-    fn ended(&mut self, call: u64, how: &ChangeEnded) -> Verdict {
-        let Some(asked) = self.calls.remove(&call) else { return Ok(()) };
+    fn check_call_end(&mut self, call: u64, how: &ChangeOutcome) -> Verdict {
+        let Some(requested) = self.calls.remove(&call) else { return Ok(()) };
         match how {
-            ChangeEnded::Done { index, ids } => {
+            ChangeOutcome::Done { index, ids } => {
                 let Some((changes, outcome)) = self.outcomes.get(index) else {
                     return Err(format!("call {call} reports entry {index}, which is no change"));
                 };
-                if *changes != asked || *outcome == EntryOutcome::Refused || ids.len() != asked.len() {
+                if *changes != requested || *outcome == EntryOutcome::Refused || ids.len() != requested.len() {
                     return Err(format!("call {call} is done at {index}, where {changes:?} was {outcome:?}"));
                 }
                 if self.model.state.is_joint() && self.model.state.version == *index {
                     return Err(format!("call {call} is done while the configuration of {index} is still joint"));
                 }
             }
-            ChangeEnded::Out => self.left.extend(asked.iter().filter_map(|change| match change {
+            ChangeOutcome::Out => self.stopped_as_removed.extend(requested.iter().filter_map(|change| match change {
                 Change::Remove(id) => Some(*id),
                 _ => None,
             })),
-            ChangeEnded::Refused => {
+            ChangeOutcome::Refused => {
                 self.refused.insert(call);
-                if let Some(index) = self.stands.get(&call) {
+                if let Some(index) = self.change_indexes.get(&call) {
                     return Err(format!("call {call} ends as refused, and took effect at {index}"));
                 }
             }
-            ChangeEnded::WithoutResult { index } => drop(self.without_result.insert(call, *index)),
-            ChangeEnded::Unknown | ChangeEnded::Lost => {}
+            ChangeOutcome::WithoutResult { index } => drop(self.without_result.insert(call, *index)),
+            ChangeOutcome::Unknown | ChangeOutcome::Lost => {}
         }
         Ok(())
     }
 }
 
 impl Checker for MembersChecker {
-    fn recovered(&mut self, kept: &Kept) -> Verdict {
+    fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         let (id, conf, membership) = (kept.recovered.id, kept.recovered.conf, kept.recovered.membership);
         let before = self.states.range(..=kept.through).next_back().map(|(_, state)| state.clone()).unwrap_or_default();
         let state = ModelMembers::recovered(membership);
@@ -158,25 +161,26 @@ impl Checker for MembersChecker {
         if state.voters != BTreeSet::from([id]) {
             return Err(format!("node {id} goes on alone, with the members {:?}", state.voters));
         }
-        if let Some(stays) = before.members.keys().find(|member| **member != id && !state.retired.contains(member)) {
-            return Err(format!("the cluster is recovered without node {stays}, whose id could be used again"));
+        if let Some(unretired) = before.members.keys().find(|member| **member != id && !state.retired.contains(member))
+        {
+            return Err(format!("the cluster is recovered without node {unretired}, whose id could be used again"));
         }
         if membership.recoveries() != (before.incarnation >> 32) + 1 {
             return Err(format!("recovered, it is of incarnation {}, after {}", state.incarnation, before.incarnation));
         }
-        let bound = membership.members.iter().map(|(id, member)| (*id, member.identity));
-        let bound = bound.filter(|(_, identity)| *identity != 0).collect();
+        let identities = membership.members.iter().map(|(id, member)| (*id, member.identity));
+        let identities = identities.filter(|(_, identity)| *identity != 0).collect();
         let states = BTreeMap::from([(membership.version, state.clone())]);
         let (model, through) = (Model::recovered(state), membership.version);
         // Entries that only the recovered machine had may be applied or skipped: no other log shows which.
-        let mut counts = std::mem::take(&mut self.counts);
-        counts.split_off(&(kept.through + 1));
-        counts.extend(kept.through + 1..=through);
-        *self = Self { through, counts, model, states, bound, ..Default::default() };
+        let mut applicable = std::mem::take(&mut self.applicable);
+        applicable.split_off(&(kept.through + 1));
+        applicable.extend(kept.through + 1..=through);
+        *self = Self { through, applicable, model, states, identities, ..Default::default() };
         Ok(())
     }
 
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Started { log: entries, .. } | MachineEvent::Appended { entries, .. } => {
                 for entry in entries.iter().filter(|entry| entry.index > self.through) {
@@ -185,45 +189,46 @@ impl Checker for MembersChecker {
                     self.effects.insert((entry.index, entry.term), EntryEffect::of(entry));
                 }
             }
-            MachineEvent::Members(view) => return self.follow(context, view),
+            MachineEvent::Members(view) => return self.check_members(context, view),
             MachineEvent::Applied { applied }
-                if applied.index <= self.through && !self.counts.contains(&applied.index) =>
+                if applied.index <= self.through && !self.applicable.contains(&applied.index) =>
             {
                 let origin = applied.command.header().origin;
                 return Err(format!("it applied entry {} of node {origin} instead of skipping it", applied.index));
             }
-            MachineEvent::CalledForChange { call, changes, .. } => drop(self.calls.insert(*call, changes.to_vec())),
-            MachineEvent::ChangeCallEnded { call, how } => return self.ended(*call, how),
-            MachineEvent::Displaces { id, is_healthy: true } => {
+            MachineEvent::ChangeCalled { call, changes, .. } => drop(self.calls.insert(*call, changes.to_vec())),
+            MachineEvent::ChangeCallEnded { call, how } => return self.check_call_end(*call, how),
+            MachineEvent::RequestsRemoval { id, is_healthy: true } => {
                 return Err(format!("it asks to replace node {id}, whose disk is intact"));
             }
             // A removed node that lags may conclude that a recovery has left it out, so both count as removals.
-            MachineEvent::Stopped { why: Stopped::Removed(id) | Stopped::Superseded(id) } => {
-                self.left.insert(*id);
+            MachineEvent::Stopped { why: StopReason::Removed(id) | StopReason::Superseded(id) } => {
+                self.stopped_as_removed.insert(*id);
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn end(&mut self, ending: &Ending) -> Verdict {
-        if let Some(id) = self.left.iter().find(|id| !self.model.state.retired.contains(id)) {
+    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+        if let Some(id) = self.stopped_as_removed.iter().find(|id| !self.model.state.retired.contains(id)) {
             return Err(format!("node {id} stopped as removed, and was not"));
         }
         for (call, index) in &self.without_result {
-            let stands = self.outcomes.range(..=index).any(|(_, (changes, _))| mark_of(changes) == Some(*call));
-            let is_marked = self.stands.contains_key(call);
-            if is_marked && !stands {
+            let is_in_effect =
+                self.outcomes.range(..=index).any(|(_, (changes, _))| call_number_of(changes) == Some(*call));
+            let is_marked = self.change_indexes.contains_key(call);
+            if is_marked && !is_in_effect {
                 return Err(format!("call {call} was reported as done, but is not in effect at {index}"));
             }
         }
-        if ending.recovers && self.model.state.is_joint() && self.joint_since + LEFT_WITHIN < END {
+        if ending.must_recover && self.model.state.is_joint() && self.joint_since + JOINT_DURATION_MAX < END {
             return Err(format!("a joint configuration was never left: {:?}", self.model.state));
         }
-        if let Some(id) = ending.without_a_vote.first().filter(|_| ending.recovers) {
+        if let Some(id) = ending.without_a_vote.first().filter(|_| ending.must_recover) {
             return Err(format!("node {id} joined by its name, and has no vote"));
         }
-        match ending.removed_and_runs.first() {
+        match ending.removed_but_running.first() {
             Some(id) => Err(format!("node {id} was removed, and runs on")),
             None => Ok(()),
         }
@@ -231,14 +236,14 @@ impl Checker for MembersChecker {
 }
 
 /// The number of the call that made these changes, if their metadata has it.
-fn mark_of(changes: &[Change]) -> Option<u64> {
+fn call_number_of(changes: &[Change]) -> Option<u64> {
     changes.iter().find_map(|change| match change {
         Change::AddLearner { member, .. } => member.metadata.get("call")?.parse().ok(),
         // An update with a name comes from the node itself. It copies the old metadata, which has the number of an
         // earlier call.
         Change::Update { metadata, .. } => {
-            let noted = metadata.as_ref().filter(|metadata| !metadata.contains_key(NAME));
-            noted?.get("call")?.parse().ok()
+            let own_metadata = metadata.as_ref().filter(|metadata| !metadata.contains_key(NAME_KEY));
+            own_metadata?.get("call")?.parse().ok()
         }
         _ => None,
     })

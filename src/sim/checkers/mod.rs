@@ -48,12 +48,12 @@ use raft::eraftpb::{ConfState, Entry};
 
 use self::logs::Logs;
 use super::clock::{Time, SECOND};
-use super::event::{Ending, MachineEvent};
+use super::event::{FinalClusterState, MachineEvent};
 use super::network::MachineId;
 use super::objects::{decode, Key};
 use super::plan::Plan;
 use crate::engine::command::Command;
-use crate::engine::membership::{Membership, Retired};
+use crate::engine::membership::{Membership, RetiredIds};
 use crate::engine::NodeId;
 
 /// The violation of a property.
@@ -94,18 +94,18 @@ pub struct Recovered<'a> {
     pub log: &'a [Entry],
     /// The voters and learners after the recovery.
     pub conf: &'a ConfState,
-    /// The rest of what is known about the members.
+    /// The members' addresses, identities and metadata, and the removed ids.
     pub membership: &'a Membership,
     /// The ids that had been removed before.
-    pub removed: Retired,
+    pub removed: RetiredIds,
     /// All other machines.
     pub outsiders: BTreeSet<MachineId>,
     /// The lowest key of objects that no client has used yet.
-    pub fresh_keys: Key,
+    pub first_unused_key: Key,
 }
 
 /// What a recovery keeps of the log.
-struct Kept<'a> {
+struct RecoveredLog<'a> {
     recovered: &'a Recovered<'a>,
     /// The last index up to which the recovered log holds what was committed.
     through: u64,
@@ -114,9 +114,9 @@ struct Kept<'a> {
     last: (u64, u64),
 }
 
-impl Kept<'_> {
+impl RecoveredLog<'_> {
     /// The calls whose commands are in the log after `through`.
-    fn beyond(&self) -> impl Iterator<Item = u64> + '_ {
+    fn calls_beyond_committed(&self) -> impl Iterator<Item = u64> + '_ {
         let beyond = self.recovered.log.iter().filter(|entry| entry.index > self.through);
         let commands = beyond.filter_map(|entry| Command::from_bytes(entry.data.clone()).ok());
         commands.filter_map(|command| decode(command.payload()).map(|(call, _)| call))
@@ -126,36 +126,36 @@ impl Kept<'_> {
 /// The result of a check. An error says how the property is violated.
 type Verdict = Result<(), String>;
 
-/// How many histories were checked, and how many of these checks took too long.
+/// How many histories were checked, and how many of these checks reached the step limit without a result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Judged {
+pub struct HistoryCounts {
     pub histories: u64,
     pub undecided: u64,
 }
 
 trait Checker {
     /// Checks an event.
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict;
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict;
 
-    /// The cluster was recovered: the checker forgets what happened after `Kept::through`, because the recovery may
-    /// have lost it.
-    fn recovered(&mut self, _kept: &Kept) -> Verdict {
+    /// The cluster was recovered: the checker forgets what happened after `RecoveredLog::through`, because the recovery
+    /// may have lost it.
+    fn on_recovery(&mut self, _kept: &RecoveredLog) -> Verdict {
         Ok(())
     }
 
     /// Whether this checker also sees the events of outsiders: machines that the cluster was recovered without.
-    fn looks_at_outsiders(&self) -> bool {
+    fn sees_outsiders(&self) -> bool {
         false
     }
 
     /// Checks the end of the run.
-    fn end(&mut self, _ending: &Ending) -> Verdict {
+    fn on_end(&mut self, _ending: &FinalClusterState) -> Verdict {
         Ok(())
     }
 
     /// How many histories this checker has checked and left undecided, if it checks any. `sim seeds` fails if too many
     /// are undecided over all its seeds.
-    fn judged(&self) -> Option<Judged> {
+    fn history_counts(&self) -> Option<HistoryCounts> {
         None
     }
 }
@@ -187,7 +187,7 @@ impl Checkers {
             ("exactly once", Box::<exactly_once::ExactlyOnce>::default()),
             ("outcome truth", Box::<outcomes::Outcomes>::default()),
             ("nothing acknowledged is lost", Box::<acknowledged::Acknowledged>::default()),
-            ("time never runs back", Box::<time::Time>::default()),
+            ("time never runs back", Box::<time::TimeChecker>::default()),
             ("the members are what the log says", Box::<members::MembersChecker>::default()),
             ("one incarnation follows another", Box::<incarnations::Incarnations>::default()),
             ("no leader is deposed in vain", Box::new(deposed::Deposed::new(plan))),
@@ -206,25 +206,25 @@ impl Checkers {
     }
 
     /// Passes an event to all checkers, until one finds a violation.
-    pub fn see(&mut self, now: Time, machine: MachineId, event: &MachineEvent) {
+    pub fn on_event(&mut self, now: Time, machine: MachineId, event: &MachineEvent) {
         if self.violation.is_some() {
             return;
         }
         let is_outside = self.outsiders.contains(&machine);
         if !is_outside {
-            self.logs.see(machine, event);
+            self.logs.on_event(machine, event);
         }
-        if let MachineEvent::Reached { through } = event {
-            let new = (self.reached() + 1..=*through).filter(|_| !is_outside);
+        if let MachineEvent::AppliedThrough { through } = event {
+            let new = (self.highest_applied() + 1..=*through).filter(|_| !is_outside);
             let new = new.filter_map(|index| Some((index, self.logs.at(machine, index)?.chain)));
             self.applied.extend(new.collect::<Vec<_>>());
         }
         let context = EventContext { now, machine, logs: &self.logs, is_outside };
         for (name, checker) in &mut self.checkers {
-            if is_outside && !checker.looks_at_outsiders() {
+            if is_outside && !checker.sees_outsiders() {
                 continue;
             }
-            if let Err(reason) = checker.see(&context, event) {
+            if let Err(reason) = checker.on_event(&context, event) {
                 let reason = format!("machine {machine}: {reason}");
                 self.violation = Some(Violation { checker: name, at: now, reason });
                 return;
@@ -239,19 +239,19 @@ impl Checkers {
     /// events of the machines that the cluster was recovered without. Apart from that, all properties must still hold.
     pub fn recover(&mut self, now: Time, recovered: &Recovered) -> (u64, u64) {
         let Recovered { machine, begin, log, .. } = *recovered;
-        self.logs.see(machine, &MachineEvent::Started { begin, log, application: 0 });
-        let is_there =
+        self.logs.on_event(machine, &MachineEvent::Started { begin, log, application: 0 });
+        let is_in_log =
             |(index, chain): &(&u64, &u64)| self.logs.at(machine, **index).is_some_and(|at| at.chain == **chain);
-        let shared = self.applied.iter().rev().find(is_there);
-        let through = shared.map_or(self.logs.first(machine), |(index, _)| *index);
-        let chain = |index| self.logs.at(machine, index).map_or(0, |link| link.chain);
-        let last = self.logs.last(machine);
-        let kept = Kept { recovered, through, last: (last, chain(last)) };
-        let lost = self.reached().saturating_sub(through);
+        let shared = self.applied.iter().rev().find(is_in_log);
+        let through = shared.map_or(self.logs.begin_index(machine), |(index, _)| *index);
+        let chain = |index| self.logs.at(machine, index).map_or(0, |entry| entry.chain);
+        let last = self.logs.last_index(machine);
+        let kept = RecoveredLog { recovered, through, last: (last, chain(last)) };
+        let lost = self.highest_applied().saturating_sub(through);
         self.applied.split_off(&(through + 1));
         for (name, checker) in &mut self.checkers {
-            let objection = checker.recovered(&kept).err();
-            let violation = objection.map(|reason| Violation { checker: name, at: now, reason });
+            let error = checker.on_recovery(&kept).err();
+            let violation = error.map(|reason| Violation { checker: name, at: now, reason });
             self.violation = self.violation.take().or(violation);
         }
         self.outsiders = recovered.outsiders.clone();
@@ -259,28 +259,28 @@ impl Checkers {
     }
 
     /// The last index that any node has applied.
-    fn reached(&self) -> u64 {
+    fn highest_applied(&self) -> u64 {
         self.applied.last_key_value().map_or(0, |(index, _)| *index)
     }
 
     /// A machine joins the cluster with an empty disk. Returns whether the cluster had been recovered without it.
-    pub fn joins(&mut self, machine: MachineId) -> bool {
+    pub fn readmit(&mut self, machine: MachineId) -> bool {
         self.outsiders.remove(&machine)
     }
 
     /// Lets all checkers check the end of the run.
-    pub fn end(&mut self, now: Time, ending: &Ending) {
+    pub fn on_end(&mut self, now: Time, ending: &FinalClusterState) {
         for (name, checker) in &mut self.checkers {
             if self.violation.is_none() {
-                let objection = checker.end(ending).err();
-                self.violation = objection.map(|reason| Violation { checker: name, at: now, reason });
+                let error = checker.on_end(ending).err();
+                self.violation = error.map(|reason| Violation { checker: name, at: now, reason });
             }
         }
     }
 
     /// How many histories were checked, and how many are undecided.
-    pub fn judged(&self) -> Judged {
-        self.checkers.iter().find_map(|(_, checker)| checker.judged()).unwrap_or_default()
+    pub fn history_counts(&self) -> HistoryCounts {
+        self.checkers.iter().find_map(|(_, checker)| checker.history_counts()).unwrap_or_default()
     }
 
     /// The first violation.

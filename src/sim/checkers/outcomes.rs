@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Checker, EventContext, Kept, Verdict};
-use crate::sim::event::{Ended, Ending, MachineEvent};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
+use crate::sim::event::{CallOutcome, FinalClusterState, MachineEvent};
 use crate::sim::objects::decode;
 
 #[derive(Default)]
@@ -15,18 +15,18 @@ pub struct Outcomes {
 }
 
 impl Checker for Outcomes {
-    fn recovered(&mut self, kept: &Kept) -> Verdict {
+    fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         self.applied.retain(|_, index| *index <= kept.through);
         self.without_result.retain(|call, _| self.applied.contains_key(call));
         // A call may have ended as "not committed" although its command was in the recovered log. If the recovery keeps
         // the command, it takes effect after all.
-        for call in kept.beyond() {
+        for call in kept.calls_beyond_committed() {
             self.not_committed.remove(&call);
         }
         Ok(())
     }
 
-    fn see(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Applied { applied } => {
                 let Some((call, _)) = decode(applied.command.payload()) else { return Ok(()) };
@@ -35,13 +35,13 @@ impl Checker for Outcomes {
                     return Err(format!("call {call} ended as not committed, and is applied at {}", applied.index));
                 }
             }
-            MachineEvent::CallEnded { call, how: Ended::NotCommitted } => {
+            MachineEvent::CallEnded { call, how: CallOutcome::NotCommitted } => {
                 self.not_committed.insert(*call);
                 if let Some(index) = self.applied.get(call) {
                     return Err(format!("call {call} ends as not committed, and was applied at {index}"));
                 }
             }
-            MachineEvent::CallEnded { call, how: Ended::AppliedWithoutResult { index } } => {
+            MachineEvent::CallEnded { call, how: CallOutcome::AppliedWithoutResult { index } } => {
                 self.without_result.insert(*call, *index);
             }
             _ => {}
@@ -49,7 +49,7 @@ impl Checker for Outcomes {
         Ok(())
     }
 
-    fn end(&mut self, _: &Ending) -> Verdict {
+    fn on_end(&mut self, _: &FinalClusterState) -> Verdict {
         for (call, index) in &self.without_result {
             if self.applied.get(call).is_none_or(|applied| applied > index) {
                 return Err(format!("call {call} ended as applied by {index}, and was not"));

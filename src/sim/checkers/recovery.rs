@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, Verdict};
 use crate::sim::clock::SECOND;
-use crate::sim::event::{Ended, Ending, FinalState, MachineEvent};
+use crate::sim::event::{CallOutcome, FinalClusterState, FinalState, MachineEvent};
 use crate::sim::network::MachineId;
-use crate::sim::plan::HEALED;
+use crate::sim::plan::HEALED_AT;
 
 pub struct Recovery {
     nodes: usize,
@@ -23,18 +23,21 @@ impl Recovery {
 }
 
 impl Checker for Recovery {
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
-        if let MachineEvent::CallEnded { how: Ended::Answered { .. } | Ended::AppliedWithoutResult { .. }, .. } = event
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+        if let MachineEvent::CallEnded {
+            how: CallOutcome::Answered { .. } | CallOutcome::AppliedWithoutResult { .. },
+            ..
+        } = event
         {
-            if context.now > HEALED + 5 * SECOND {
+            if context.now > HEALED_AT + 5 * SECOND {
                 *self.answered.entry(context.machine).or_default() += 1;
             }
         }
         Ok(())
     }
 
-    fn end(&mut self, ending: &Ending) -> Verdict {
-        if !ending.recovers {
+    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+        if !ending.must_recover {
             return Ok(());
         }
         let mut agreed = None;

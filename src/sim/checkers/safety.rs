@@ -2,30 +2,30 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, EventContext, Kept, Verdict};
+use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::BOOTSTRAP;
 use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
-use crate::sim::trace::{hash_of, mixed};
+use crate::sim::trace::{hash_of, hash_pair};
 
 #[derive(Default)]
 pub struct Safety {
     /// A hash of what was applied, by index.
     applied: BTreeMap<u64, u64>,
     /// The hash of the log up to each index, from the node that applied it first.
-    reached: BTreeMap<u64, u64>,
+    log_hashes: BTreeMap<u64, u64>,
     /// Each application's applied index, and the index of the last command that it has applied.
     cursors: BTreeMap<MachineId, (u64, u64)>,
 }
 
 impl Checker for Safety {
-    fn recovered(&mut self, kept: &Kept) -> Verdict {
+    fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         self.applied.split_off(&(kept.through + 1));
-        self.reached.split_off(&(kept.through + 1));
+        self.log_hashes.split_off(&(kept.through + 1));
         Ok(())
     }
 
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         let (cursor, last) = self.cursors.get(&context.machine).copied().unwrap_or((BOOTSTRAP.0, 0));
         match event {
             MachineEvent::Started { application, .. } => {
@@ -42,13 +42,13 @@ impl Checker for Safety {
                     return Err(format!("it applied entry {} after entry {last}, from {cursor} on", applied.index));
                 }
                 self.cursors.insert(context.machine, (cursor, applied.index));
-                let content = mixed(hash_of(applied.command.as_bytes()), applied.term);
+                let content = hash_pair(hash_of(applied.command.as_bytes()), applied.term);
                 let first = *self.applied.entry(applied.index).or_insert(content);
                 if first != content {
                     return Err(format!("it applied another entry {} than others", applied.index));
                 }
             }
-            MachineEvent::Reached { through } => {
+            MachineEvent::AppliedThrough { through } => {
                 if *through < cursor || *through < last {
                     return Err(format!("its cursor went from {cursor} to {through}, and it had applied {last}"));
                 }
@@ -57,15 +57,15 @@ impl Checker for Safety {
                     return Err(format!("others applied entry {:?}, and it went on to {through} without", missing));
                 }
                 self.cursors.insert(context.machine, (*through, last));
-                let Some(link) = context.logs.at(context.machine, *through) else {
-                    return if *through < context.logs.first(context.machine).max(BOOTSTRAP.0 + 1) {
+                let Some(entry) = context.logs.at(context.machine, *through) else {
+                    return if *through < context.logs.begin_index(context.machine).max(BOOTSTRAP.0 + 1) {
                         Ok(())
                     } else {
                         Err(format!("it applied beyond its log: {through}"))
                     };
                 };
-                let first = *self.reached.entry(*through).or_insert(link.chain);
-                if first != link.chain {
+                let first = *self.log_hashes.entry(*through).or_insert(entry.chain);
+                if first != entry.chain {
                     return Err(format!("it applied through {through}, on another log than others"));
                 }
             }

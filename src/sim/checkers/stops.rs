@@ -1,18 +1,18 @@
 //! A node stops, or refuses to start, only for a good reason.
 
 use super::{Checker, EventContext, Verdict};
-use crate::sim::event::{MachineEvent, Stopped};
+use crate::sim::event::{MachineEvent, StopReason};
 
 pub struct Stops;
 
 impl Checker for Stops {
-    fn looks_at_outsiders(&self) -> bool {
+    fn sees_outsiders(&self) -> bool {
         true
     }
 
-    fn see(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
+    fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
-            MachineEvent::Stopped { why: Stopped::ByItself(reason) } => Err(reason.clone()),
+            MachineEvent::Stopped { why: StopReason::ByItself(reason) } => Err(reason.clone()),
             _ => Ok(()),
         }
     }

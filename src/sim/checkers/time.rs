@@ -7,10 +7,10 @@ use crate::sim::event::MachineEvent;
 use crate::sim::network::MachineId;
 
 #[derive(Default)]
-pub struct Time(BTreeMap<MachineId, u64>);
+pub struct TimeChecker(BTreeMap<MachineId, u64>);
 
-impl Checker for Time {
-    fn see(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+impl Checker for TimeChecker {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             MachineEvent::Started { .. } | MachineEvent::Restored { .. } => {
                 self.0.insert(context.machine, 0);

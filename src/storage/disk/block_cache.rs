@@ -5,8 +5,8 @@
 //! data of the wrong one.
 //!
 //! Each log therefore has two probe entries, in groups of their own and always in different blocks. When a thread
-//! changes to another log, it reads both. Their keys differ, so at least one of the reads misses the cache and replaces
-//! the foreign block.
+//! switches to another log, it reads both probes. Their keys differ, so at least one of the reads misses the cache and
+//! evicts the other log's block.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use raft_engine::{Engine, LogBatch};
 
 use super::files::LogFiles;
-use super::stored::{Probes, StoredEntry};
+use super::stored_entry::{Probes, StoredEntry};
 use crate::ids::GroupId;
 
 /// The groups of the two probes.
@@ -34,7 +34,7 @@ pub(super) fn next_log_id() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Adds a probe to a batch. The two probes must be in different batches: those of one batch share a block.
+/// Adds a probe to a batch. The two probes must be in different batches: entries of one batch share a block.
 pub(super) fn add_probe(batch: &mut LogBatch, group: GroupId) -> Result<(), raft_engine::Error> {
     batch.add_entries::<Probes>(group, &[StoredEntry::default()])
 }

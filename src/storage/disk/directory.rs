@@ -71,7 +71,7 @@ impl Listing {
     }
 
     /// The files of one queue.
-    pub fn of(&self, queue: FileQueue) -> &BTreeSet<u64> {
+    pub fn files_of(&self, queue: FileQueue) -> &BTreeSet<u64> {
         match queue {
             FileQueue::Append => &self.append,
             FileQueue::Rewrite => &self.rewrite,
@@ -86,7 +86,7 @@ impl Listing {
     /// Checks that no file from `first` to the newest is missing. raft-engine silently drops all files before a missing
     /// one.
     pub fn check_complete(&self, log: &Path, queue: FileQueue, first: u64) -> Result<(), StorageError> {
-        let files = self.of(queue);
+        let files = self.files_of(queue);
         let Some(&last) = files.last() else { return Ok(()) };
         match (first..=last).find(|number| !files.contains(number)) {
             None => Ok(()),
@@ -96,17 +96,17 @@ impl Listing {
         }
     }
 
-    /// Checks the header of each file. It has no checksum, and a flipped bit in its alignment makes raft-engine
-    /// allocate memory until the process aborts.
+    /// Checks the header of each file. A header has no checksum, and a flipped bit in its alignment field makes
+    /// raft-engine allocate memory until the process aborts.
     pub fn check_headers(&self, log: &Path, queue: FileQueue) -> Result<(), StorageError> {
-        let files = self.of(queue);
+        let files = self.files_of(queue);
         for number in files {
             let path = log.join(file_name(queue, *number));
             let header = read_header(&path)?;
             // A crash can leave the newest file without a header.
-            let unused =
+            let is_unwritten =
                 Some(number) == files.last() && (header.len() < HEADER.len() || header.iter().all(|byte| *byte == 0));
-            if header_len(&header).is_none() && !unused {
+            if header_len(&header).is_none() && !is_unwritten {
                 return Err(StorageError::damaged(path, "it does not begin with the header of a log file"));
             }
         }
@@ -125,13 +125,13 @@ const HEADER: &[u8; 69] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED
     \0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0";
 /// The header of version 1, which has no alignment. raft-engine writes it if a crash has left the newest file without a
 /// header.
-const OLD_HEADER: &[u8; 61] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5\0\0\0\0\0\0\0\x01";
+const HEADER_V1: &[u8; 61] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5\0\0\0\0\0\0\0\x01";
 
-/// Turns the error that a file does not exist into `None`.
-pub(in crate::storage) fn if_exists<T>(opened: io::Result<T>) -> io::Result<Option<T>> {
-    match opened {
+/// Turns a `NotFound` error into `Ok(None)`.
+pub(in crate::storage) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        opened => opened.map(Some),
+        result => result.map(Some),
     }
 }
 
@@ -145,8 +145,8 @@ pub(super) fn read_header(path: &Path) -> Result<Vec<u8>, StorageError> {
 }
 
 /// The length of the header with which a file begins, or `None` if it has no valid one.
-pub(super) fn header_len(begin: &[u8]) -> Option<usize> {
-    [&HEADER[..], &OLD_HEADER[..]].into_iter().find(|header| begin.starts_with(header)).map(<[u8]>::len)
+pub(super) fn header_len(first_bytes: &[u8]) -> Option<usize> {
+    [&HEADER[..], &HEADER_V1[..]].into_iter().find(|header| first_bytes.starts_with(header)).map(<[u8]>::len)
 }
 
 /// Makes the entries of a directory durable.
@@ -157,7 +157,7 @@ pub(super) fn sync(dir: &Path) -> Result<(), StorageError> {
 }
 
 /// Returns a builder of directories that no other user can read, whatever the modes of the files in them.
-pub(crate) fn private() -> fs::DirBuilder {
+pub(crate) fn private_dir_builder() -> fs::DirBuilder {
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
@@ -166,11 +166,11 @@ pub(crate) fn private() -> fs::DirBuilder {
 
 /// Creates a directory and its missing parents with `builder`, and makes their entries durable.
 pub(super) fn create(dir: &Path, mut builder: fs::DirBuilder) -> Result<(), StorageError> {
-    // For a path below a file, the operating system reports only that it does not exist.
+    // If `dir` or one of its ancestors is a file, name that file: the operating system's error does not.
     if let Some(file) = dir.ancestors().find(|path| path.exists()).filter(|path| !path.is_dir()) {
         return Err(StorageError::NotADirectory { path: file.to_path_buf() });
     }
-    let was_there = dir.exists();
+    let dir_existed = dir.exists();
     let missing: Vec<&Path> = dir.ancestors().take_while(|path| *path == dir || !path.exists()).collect();
     builder.recursive(true).create(dir).map_err(|error| StorageError::io(dir, "create", error))?;
     for path in missing {
@@ -180,7 +180,7 @@ pub(super) fn create(dir: &Path, mut builder: fs::DirBuilder) -> Result<(), Stor
             // If an administrator has created the directory, the user may have no right to read its parent.
             Some(parent) => match sync(parent) {
                 Err(StorageError::Io { source, .. })
-                    if was_there && source.kind() == io::ErrorKind::PermissionDenied => {}
+                    if dir_existed && source.kind() == io::ErrorKind::PermissionDenied => {}
                 synced => synced?,
             },
             None => {}
@@ -190,7 +190,7 @@ pub(super) fn create(dir: &Path, mut builder: fs::DirBuilder) -> Result<(), Stor
 }
 
 /// Writes a new file atomically: it appears under its name complete, or not at all.
-pub(super) fn write_new(path: &Path, bytes: &[u8]) -> Result<File, StorageError> {
+pub(super) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<File, StorageError> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = PathBuf::from(temporary);
@@ -212,7 +212,7 @@ pub(super) fn write_new(path: &Path, bytes: &[u8]) -> Result<File, StorageError>
 /// How many times, and with what pause, a node tries to lock its directory. [`is_locked`] holds the lock for some
 /// microseconds, and must not prevent a start.
 const LOCK_ATTEMPTS: u32 = 20;
-const LOCK_PAUSE: Duration = Duration::from_millis(10);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The exclusive lock of a data directory, held until this is dropped.
 #[derive(Debug)]
@@ -240,7 +240,7 @@ pub(crate) fn lock(dir: &Path) -> Result<DataDirLock, StorageError> {
             Ok(()) => return Ok(DataDirLock(file)),
             Err(error) if is_contention(&error) && attempt < LOCK_ATTEMPTS => {
                 attempt += 1;
-                std::thread::sleep(LOCK_PAUSE);
+                std::thread::sleep(LOCK_RETRY_DELAY);
             }
             Err(error) if is_contention(&error) => {
                 drop(file);
@@ -275,7 +275,7 @@ pub(super) fn read_format(path: &Path) -> Result<Option<u64>, StorageError> {
     let text = String::from_utf8_lossy(&bytes);
     match text.trim_end().strip_prefix(FORMAT_PREFIX).and_then(|number| number.parse().ok()) {
         Some(found @ FORMAT..=FORMAT_OF_GROUPS) => Ok(Some(found)),
-        Some(found) if found > FORMAT_OF_GROUPS => Err(StorageError::newer(path, found, FORMAT_OF_GROUPS)),
+        Some(found) if found > FORMAT_OF_GROUPS => Err(StorageError::newer_format(path, found, FORMAT_OF_GROUPS)),
         _ => {
             let found: String = text.chars().take(2 * FORMAT_PREFIX.len()).collect();
             Err(StorageError::damaged(path, format!("it should say '{FORMAT_PREFIX}{FORMAT}', and says {found:?}")))
@@ -285,5 +285,5 @@ pub(super) fn read_format(path: &Path) -> Result<Option<u64>, StorageError> {
 
 /// Writes the format version.
 pub(super) fn write_format(path: &Path, format: u64) -> Result<(), StorageError> {
-    write_new(path, format!("{FORMAT_PREFIX}{format}\n").as_bytes()).map(drop)
+    write_atomically(path, format!("{FORMAT_PREFIX}{format}\n").as_bytes()).map(drop)
 }

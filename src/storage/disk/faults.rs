@@ -1,4 +1,4 @@
-//! The disk errors of a test.
+//! Disk errors that tests inject into the log's files.
 
 use std::fs::File;
 use std::io;
@@ -14,10 +14,10 @@ pub(super) struct DiskFaults {
 
 impl DiskFaults {
     /// Called before a write. If it does not fit, writes the bytes that do, and fails.
-    pub fn write(&mut self, file: &File, at: u64, bytes: &[u8]) -> io::Result<()> {
+    pub fn write(&mut self, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if let Some(left) = &mut self.bytes_left {
             if (bytes.len() as u64) > *left {
-                file.write_all_at(&bytes[..*left as usize], at)?;
+                file.write_all_at(&bytes[..*left as usize], offset)?;
                 // Some space becomes free, so that raft-engine can begin another file.
                 *left = 200;
                 // raft-engine recognises a full disk by this text, and then begins another file.

@@ -8,8 +8,8 @@
 //!   moment of the failure would leave it.
 //! - **A log can be opened read-only** ([`LogFiles::read_only`]). raft-engine then works in a temporary directory with
 //!   empty files of the same names, and reads the log's own files instead. All its changes stay deferred.
-//! - **The tail guard is updated before a file is deleted.** It then records durably that the file may be missing, and
-//!   how much of the rewrite queue must be there, because that queue has a copy of the file's live data.
+//! - **The tail guard is updated before a file is deleted.** The guard records durably that the file may be missing.
+//!   It also records how much of the rewrite queue must exist, because that queue has a copy of the file's live data.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -25,12 +25,12 @@ use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
 use super::directory::{file_name, parse_name, FileQueue};
 use super::guard::{Guard, GuardFile};
-use super::reserve::{is_full, Reserve};
+use super::reserve::{is_disk_full, Reserve};
 use crate::storage::StorageError;
 
-/// Files are allocated in advance, so that their size changes only every few MiB: that makes fdatasync a third faster
-/// (measured on ext4). macOS has no fdatasync. Its sync always writes the size, and empties the drive's cache
-/// (F_FULLFSYNC).
+/// Whether log files are preallocated. Their size then changes only every few MiB, which makes fdatasync a third faster
+/// (measured on ext4). macOS gains nothing: it has no fdatasync, and its sync (F_FULLFSYNC) always writes the size and
+/// flushes the drive's cache.
 const PREALLOCATES: bool = !cfg!(target_vendor = "apple");
 
 thread_local! {
@@ -67,10 +67,10 @@ struct FilesState {
     /// Bytes of each file, without the space that is allocated in advance.
     written: Mutex<BTreeMap<(FileQueue, u64), u64>>,
     /// Open files with deferred changes.
-    deferred: Mutex<Vec<Arc<Inner>>>,
+    deferred: Mutex<Vec<Arc<OpenFile>>>,
     /// The last synced file of the rewrite queue, and how many of its bytes are durable.
     rewrite_synced: Mutex<(u64, u64)>,
-    /// Files with a torn batch: where it begins, and whether the truncation is already among the deferred changes.
+    /// For each file with a torn batch: the batch's offset, and whether the truncation is already a deferred change.
     torn: Mutex<BTreeMap<(FileQueue, u64), (u64, bool)>>,
     /// Disk space to use when the disk is full.
     reserve: Option<Reserve>,
@@ -98,49 +98,49 @@ pub(super) struct Cut {
 }
 
 /// An open file.
-pub(super) struct LogFile(Arc<Inner>);
+pub(super) struct LogFile(Arc<OpenFile>);
 
-struct Inner {
+struct OpenFile {
     file: File,
     path: PathBuf,
     name: Option<(FileQueue, u64)>,
     shared: Arc<FilesState>,
     /// The size that raft-engine sees.
     size: AtomicU64,
-    deferred: Mutex<Vec<Deferred>>,
+    deferred: Mutex<Vec<DeferredChange>>,
 }
 
 /// A change that is carried out once the log is known to be complete.
-enum Deferred {
+enum DeferredChange {
     Truncate(u64),
     Write(u64, Vec<u8>),
 }
 
 /// A reader or writer with its position in an open file.
 pub(super) struct Cursor {
-    file: Arc<Inner>,
-    at: u64,
+    file: Arc<OpenFile>,
+    offset: u64,
 }
 
 impl LogFiles {
     /// The files of a log that is opened for writing.
     pub fn new(guard: Arc<Mutex<GuardFile>>, reserve: Option<Reserve>) -> Self {
-        let known = guard.lock().get();
-        Self::with(Access::ReadWrite(guard), known, reserve)
+        let guard_state = guard.lock().get();
+        Self::with_access(Access::ReadWrite(guard), guard_state, reserve)
     }
 
     /// The files in `log`, read-only. When raft-engine opens a file in its temporary directory, it gets the file of
     /// that name in `log` instead.
-    pub fn read_only(log: &Path, known: Guard) -> Self {
-        Self::with(Access::ReadOnly(log.to_path_buf()), known, None)
+    pub fn read_only(log: &Path, guard_state: Guard) -> Self {
+        Self::with_access(Access::ReadOnly(log.to_path_buf()), guard_state, None)
     }
 
-    fn with(access: Access, known: Guard, reserve: Option<Reserve>) -> Self {
+    fn with_access(access: Access, guard_state: Guard, reserve: Option<Reserve>) -> Self {
         Self(Arc::new(FilesState {
             phase: Mutex::new(Phase::Opening),
             failure: Mutex::new(None),
-            synced: AtomicU64::new(known.sequence),
-            rewrite_synced: Mutex::new((known.rewrite_last, known.rewrite_bytes)),
+            synced: AtomicU64::new(guard_state.sequence),
+            rewrite_synced: Mutex::new((guard_state.rewrite_last, guard_state.rewrite_bytes)),
             access,
             written: Mutex::new(BTreeMap::new()),
             deferred: Mutex::new(Vec::new()),
@@ -159,12 +159,12 @@ impl LogFiles {
     }
 
     /// The truncations that opening the log has deferred.
-    pub fn cuts(&self) -> Vec<Cut> {
+    pub fn deferred_cuts(&self) -> Vec<Cut> {
         let mut cuts = Vec::new();
         for file in self.0.deferred.lock().iter() {
             let bytes = file.deferred.lock().iter().find_map(|change| match change {
-                Deferred::Truncate(bytes) => Some(*bytes),
-                Deferred::Write(..) => None,
+                DeferredChange::Truncate(bytes) => Some(*bytes),
+                DeferredChange::Write(..) => None,
             });
             if let (Some(bytes), Some((queue, number))) = (bytes, file.name) {
                 cuts.push(Cut { path: file.path.clone(), queue, number, bytes });
@@ -174,7 +174,7 @@ impl LogFiles {
     }
 
     /// The bytes of a file that raft-engine has recovered or written.
-    pub fn written(&self, queue: FileQueue, number: u64) -> u64 {
+    pub fn written_bytes(&self, queue: FileQueue, number: u64) -> u64 {
         self.0.written.lock().get(&(queue, number)).copied().unwrap_or(0)
     }
 
@@ -207,13 +207,13 @@ impl LogFiles {
         for file in self.0.deferred.lock().drain(..) {
             let changes = std::mem::take(&mut *file.deferred.lock());
             for change in changes {
-                file.make("repair", |inner| match &change {
-                    Deferred::Truncate(bytes) => inner.file.set_len(*bytes),
-                    Deferred::Write(at, bytes) => inner.file.write_all_at(bytes, *at),
+                file.try_io("repair", |inner| match &change {
+                    DeferredChange::Truncate(bytes) => inner.file.set_len(*bytes),
+                    DeferredChange::Write(offset, bytes) => inner.file.write_all_at(bytes, *offset),
                 })
                 .map_err(|error| StorageError::io(&file.path, "repair", error))?;
             }
-            file.make("sync", |inner| inner.file.sync_all())
+            file.try_io("sync", |inner| inner.file.sync_all())
                 .map_err(|error| StorageError::io(&file.path, "sync", error))?;
         }
         Ok(())
@@ -264,15 +264,15 @@ impl LogFiles {
         self.0.power.clone()
     }
 
-    /// Sets the disk errors of a test.
+    /// Injects disk errors, for tests.
     #[cfg(test)]
     pub fn set_faults(&self, faults: super::faults::DiskFaults) {
         *self.0.faults.lock() = faults;
     }
 
-    fn handle(&self, file: File, path: &Path) -> io::Result<LogFile> {
+    fn new_handle(&self, file: File, path: &Path) -> io::Result<LogFile> {
         let size = file.metadata()?.len();
-        let inner = Inner {
+        let inner = OpenFile {
             file,
             path: path.to_path_buf(),
             name: parse_name(path),
@@ -283,7 +283,7 @@ impl LogFiles {
         inner.set_written(size);
         let inner = Arc::new(inner);
         if let Some((bytes, is_deferred)) = inner.name.and_then(|name| self.0.torn.lock().get(&name).copied()) {
-            inner.open_cut(bytes, is_deferred);
+            inner.hide_torn_end(bytes, is_deferred);
         }
         Ok(LogFile(inner))
     }
@@ -335,12 +335,12 @@ impl FilesState {
             (Access::ReadOnly(log), Some(name)) => (log.join(name), false),
             _ => (path.to_path_buf(), permission == Permission::ReadWrite),
         };
-        let file = self.make(&path, "open", || OpenOptions::new().read(true).write(for_writing).open(&path))?;
+        let file = self.try_io(&path, "open", || OpenOptions::new().read(true).write(for_writing).open(&path))?;
         Ok((file, path))
     }
 
-    /// Carries out a change, unless an earlier one has failed.
-    fn make<T>(&self, path: &Path, operation: &'static str, f: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    /// Runs a file operation, unless an earlier one has failed. A failure freezes the files.
+    fn try_io<T>(&self, path: &Path, operation: &'static str, f: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         if self.phase() == Phase::Frozen {
             return Err(frozen_error());
         }
@@ -354,13 +354,13 @@ impl FilesState {
     }
 }
 
-impl Inner {
-    fn make<T>(&self, operation: &'static str, f: impl FnOnce(&Self) -> io::Result<T>) -> io::Result<T> {
-        self.shared.make(&self.path, operation, || f(self))
+impl OpenFile {
+    fn try_io<T>(&self, operation: &'static str, f: impl FnOnce(&Self) -> io::Result<T>) -> io::Result<T> {
+        self.shared.try_io(&self.path, operation, || f(self))
     }
 
     /// Defers a change if the log is still being opened. Returns whether it did.
-    fn defer(self: &Arc<Self>, change: impl FnOnce() -> Deferred) -> bool {
+    fn defer(self: &Arc<Self>, change: impl FnOnce() -> DeferredChange) -> bool {
         if self.shared.phase() != Phase::Opening {
             return false;
         }
@@ -380,14 +380,14 @@ impl Inner {
 
     /// Makes raft-engine see a torn file as if it ended after `bytes`. The truncation is deferred only once, however
     /// often the file is opened.
-    fn open_cut(self: &Arc<Self>, bytes: u64, is_deferred: bool) {
+    fn hide_torn_end(self: &Arc<Self>, bytes: u64, is_deferred: bool) {
         if self.shared.phase() != Phase::Opening {
             return;
         }
         self.size.store(bytes, Ordering::Release);
         self.set_written(bytes);
         if !is_deferred {
-            self.defer(|| Deferred::Truncate(bytes));
+            self.defer(|| DeferredChange::Truncate(bytes));
             let mut torn = self.shared.torn.lock();
             if let Some((_, is_deferred)) = self.name.and_then(|name| torn.get_mut(&name)) {
                 *is_deferred = true;
@@ -396,54 +396,54 @@ impl Inner {
     }
 
     fn truncate(self: &Arc<Self>, bytes: u64) -> io::Result<()> {
-        if !self.defer(|| Deferred::Truncate(bytes)) {
-            self.make("truncate", |inner| inner.file.set_len(bytes))?;
+        if !self.defer(|| DeferredChange::Truncate(bytes)) {
+            self.try_io("truncate", |inner| inner.file.set_len(bytes))?;
         }
         self.size.store(bytes, Ordering::Release);
         self.set_written(bytes);
         Ok(())
     }
 
-    fn write(self: &Arc<Self>, at: u64, bytes: &[u8]) -> io::Result<()> {
-        if !self.defer(|| Deferred::Write(at, bytes.to_vec())) {
-            self.make("write", |inner| match inner.write_now(at, bytes) {
+    fn write(self: &Arc<Self>, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if !self.defer(|| DeferredChange::Write(offset, bytes.to_vec())) {
+            self.try_io("write", |inner| match inner.write_now(offset, bytes) {
                 // The write may have been partial. It is repeated from its beginning.
-                Err(error) if is_full(&error) && inner.shared.release_reserve() => inner.write_now(at, bytes),
+                Err(error) if is_disk_full(&error) && inner.shared.release_reserve() => inner.write_now(offset, bytes),
                 outcome => outcome,
             })?;
         }
-        let end = at.saturating_add(bytes.len() as u64);
+        let end = offset.saturating_add(bytes.len() as u64);
         self.size.fetch_max(end, Ordering::AcqRel);
         self.set_written(end);
         Ok(())
     }
 
-    fn write_now(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
+    fn write_now(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         #[cfg(test)]
-        self.shared.faults.lock().write(&self.file, at, bytes)?;
+        self.shared.faults.lock().write(&self.file, offset, bytes)?;
         #[cfg(feature = "mutants")]
-        self.shared.power.record_write(&self.path, &self.file, at, bytes)?;
-        self.file.write_all_at(bytes, at)
+        self.shared.power.record_write(&self.path, &self.file, offset, bytes)?;
+        self.file.write_all_at(bytes, offset)
     }
 
-    /// Never returns an error, because raft-engine would panic, with a stack trace on standard error, and a second
-    /// panic when it is closed would abort the process. A failure freezes the files, and `Store::change` reports it.
+    /// Syncs the file. A failure freezes the files, and `LogStore::change` reports it. raft-engine must not get the
+    /// error: it would panic and print a stack trace, and its second panic, when it is closed, would abort the process.
     fn sync(&self) {
         if self.shared.phase() == Phase::Opening {
             return;
         }
         // Only what was written before the sync is certainly durable after it.
         let written = self.name.map(|name| (name, self.shared.written.lock().get(&name).copied().unwrap_or(0)));
-        let synced = self.make("sync", |inner| {
+        let synced = self.try_io("sync", |inner| {
             #[cfg(test)]
             inner.shared.faults.lock().sync()?;
             #[cfg(feature = "mutants")]
-            inner.shared.power.check()?;
+            inner.shared.power.check_before_sync()?;
             inner.file.sync_data()
         });
         #[cfg(feature = "mutants")]
         if synced.is_ok() {
-            self.shared.power.synced(&self.path);
+            self.shared.power.record_sync(&self.path);
         }
         if synced.is_ok() {
             if let Some(((FileQueue::Rewrite, number), bytes)) = written {
@@ -453,8 +453,8 @@ impl Inner {
     }
 
     /// Allocates space in advance ([`PREALLOCATES`]).
-    fn allocate(&self, at: u64, bytes: u64) -> io::Result<()> {
-        let end = at.saturating_add(bytes);
+    fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
+        let end = offset.saturating_add(bytes);
         if PREALLOCATES && self.shared.phase() != Phase::Opening {
             fs2::FileExt::allocate(&self.file, end)?;
         }
@@ -479,12 +479,12 @@ impl FileSystem for LogFiles {
     fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<LogFile> {
         let path = path.as_ref();
         let open = || OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
-        self.handle(self.0.make(path, "create", open)?, path)
+        self.new_handle(self.0.try_io(path, "create", open)?, path)
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> io::Result<LogFile> {
         let (file, path) = self.0.open(path.as_ref(), permission)?;
-        self.handle(file, &path)
+        self.new_handle(file, &path)
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
@@ -505,7 +505,7 @@ impl FileSystem for LogFiles {
                 return Err(io::Error::other(message));
             }
         }
-        self.0.make(path, "delete", || fs::remove_file(path))?;
+        self.0.try_io(path, "delete", || fs::remove_file(path))?;
         if let Some(name) = name {
             self.0.written.lock().remove(&name);
         }
@@ -513,15 +513,15 @@ impl FileSystem for LogFiles {
     }
 
     fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> io::Result<()> {
-        self.0.make(from.as_ref(), "rename", || fs::rename(from.as_ref(), to.as_ref()))
+        self.0.try_io(from.as_ref(), "rename", || fs::rename(from.as_ref(), to.as_ref()))
     }
 
     fn new_reader(&self, handle: Arc<LogFile>) -> io::Result<Cursor> {
-        Ok(Cursor { file: handle.0.clone(), at: 0 })
+        Ok(Cursor { file: handle.0.clone(), offset: 0 })
     }
 
     fn new_writer(&self, handle: Arc<LogFile>) -> io::Result<Cursor> {
-        Ok(Cursor { file: handle.0.clone(), at: 0 })
+        Ok(Cursor { file: handle.0.clone(), offset: 0 })
     }
 }
 
@@ -543,16 +543,16 @@ impl Handle for LogFile {
 impl Read for Cursor {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         LAST_READ.set(self.file.name);
-        let read = self.file.file.read_at(bytes, self.at)?;
-        self.at += read as u64;
+        let read = self.file.file.read_at(bytes, self.offset)?;
+        self.offset += read as u64;
         Ok(read)
     }
 }
 
 impl Write for Cursor {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write(self.at, bytes)?;
-        self.at += bytes.len() as u64;
+        self.file.write(self.offset, bytes)?;
+        self.offset += bytes.len() as u64;
         Ok(bytes.len())
     }
 
@@ -564,25 +564,25 @@ impl Write for Cursor {
 impl Seek for Cursor {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let out_of_range = || io::Error::from(io::ErrorKind::InvalidInput);
-        self.at = match to {
-            SeekFrom::Start(at) => at,
-            SeekFrom::Current(by) => self.at.checked_add_signed(by).ok_or_else(out_of_range)?,
-            SeekFrom::End(by) => {
-                self.file.size.load(Ordering::Acquire).checked_add_signed(by).ok_or_else(out_of_range)?
+        self.offset = match to {
+            SeekFrom::Start(offset) => offset,
+            SeekFrom::Current(delta) => self.offset.checked_add_signed(delta).ok_or_else(out_of_range)?,
+            SeekFrom::End(delta) => {
+                self.file.size.load(Ordering::Acquire).checked_add_signed(delta).ok_or_else(out_of_range)?
             }
         };
-        Ok(self.at)
+        Ok(self.offset)
     }
 }
 
 impl WriteExt for Cursor {
     fn truncate(&mut self, bytes: usize) -> io::Result<()> {
         self.file.truncate(bytes as u64)?;
-        self.at = bytes as u64;
+        self.offset = bytes as u64;
         Ok(())
     }
 
-    fn allocate(&mut self, at: usize, bytes: usize) -> io::Result<()> {
-        self.file.allocate(at as u64, bytes as u64)
+    fn allocate(&mut self, offset: usize, bytes: usize) -> io::Result<()> {
+        self.file.allocate(offset as u64, bytes as u64)
     }
 }

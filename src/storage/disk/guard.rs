@@ -26,7 +26,7 @@ use crate::storage::StorageError;
 const MAGIC: &[u8; 8] = b"aioguard";
 const VERSION: u32 = 1;
 const SLOT_LEN: usize = 64;
-const SLOT_DISTANCE: u64 = 4096;
+const SLOT_STRIDE: u64 = 4096;
 
 /// The data that must be found when the log is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl GuardFile {
         let mut best: Option<(u64, Guard)> = None;
         for slot in 0..2 {
             let mut bytes = [0; SLOT_LEN];
-            match file.read_exact_at(&mut bytes, slot * SLOT_DISTANCE) {
+            match file.read_exact_at(&mut bytes, slot * SLOT_STRIDE) {
                 Ok(()) => {}
                 Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => continue,
                 Err(error) => return Err(StorageError::io(path, "read", error)),
@@ -85,7 +85,7 @@ impl GuardFile {
                     best = Some((generation, guard));
                 }
                 GuardSlot::Valid(..) | GuardSlot::Torn => {}
-                GuardSlot::Newer(found) => return Err(StorageError::newer(path, found, VERSION)),
+                GuardSlot::Newer(found) => return Err(StorageError::newer_format(path, found, VERSION)),
             }
         }
         let (generation, guard) = best.ok_or_else(|| {
@@ -100,10 +100,10 @@ impl GuardFile {
     /// Creates the file atomically, for an empty log.
     pub fn create(path: &Path) -> Result<Self, StorageError> {
         let guard = Guard::default();
-        let mut bytes = vec![0; SLOT_DISTANCE as usize + SLOT_LEN];
+        let mut bytes = vec![0; SLOT_STRIDE as usize + SLOT_LEN];
         bytes[..SLOT_LEN].copy_from_slice(&encode(0, &guard));
-        bytes[SLOT_DISTANCE as usize..].copy_from_slice(&encode(1, &guard));
-        let file = directory::write_new(path, &bytes)?;
+        bytes[SLOT_STRIDE as usize..].copy_from_slice(&encode(1, &guard));
+        let file = directory::write_atomically(path, &bytes)?;
         Ok(Self { file, path: path.to_path_buf(), generation: 1, guard })
     }
 
@@ -121,7 +121,7 @@ impl GuardFile {
         }
         let generation = self.generation.saturating_add(1);
         self.file
-            .write_all_at(&encode(generation, &guard), generation % 2 * SLOT_DISTANCE)
+            .write_all_at(&encode(generation, &guard), generation % 2 * SLOT_STRIDE)
             .and_then(|()| self.file.sync_data())
             .map_err(|error| StorageError::io(&self.path, "write", error))?;
         self.generation = generation;
@@ -142,8 +142,8 @@ fn encode(generation: u64, guard: &Guard) -> [u8; SLOT_LEN] {
     bytes[8..12].copy_from_slice(&VERSION.to_le_bytes());
     let words =
         [generation, guard.sequence, guard.append_first, guard.rewrite_first, guard.rewrite_last, guard.rewrite_bytes];
-    for (at, word) in words.into_iter().enumerate() {
-        bytes[12 + at * 8..20 + at * 8].copy_from_slice(&word.to_le_bytes());
+    for (position, word) in words.into_iter().enumerate() {
+        bytes[12 + position * 8..20 + position * 8].copy_from_slice(&word.to_le_bytes());
     }
     let crc = crc32fast::hash(&bytes[..60]);
     bytes[60..].copy_from_slice(&crc.to_le_bytes());
@@ -151,22 +151,22 @@ fn encode(generation: u64, guard: &Guard) -> [u8; SLOT_LEN] {
 }
 
 pub(super) fn decode(bytes: &[u8; SLOT_LEN]) -> GuardSlot {
-    let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-    let number = |at: usize| u64::from(word(at)) | u64::from(word(at + 4)) << 32;
-    if &bytes[..8] != MAGIC || word(60) != crc32fast::hash(&bytes[..60]) {
+    let u32_at = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
+    let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
+    if &bytes[..8] != MAGIC || u32_at(60) != crc32fast::hash(&bytes[..60]) {
         return GuardSlot::Torn;
     }
-    if word(8) != VERSION {
-        return GuardSlot::Newer(word(8));
+    if u32_at(8) != VERSION {
+        return GuardSlot::Newer(u32_at(8));
     }
     GuardSlot::Valid(
-        number(12),
+        u64_at(12),
         Guard {
-            sequence: number(20),
-            append_first: number(28),
-            rewrite_first: number(36),
-            rewrite_last: number(44),
-            rewrite_bytes: number(52),
+            sequence: u64_at(20),
+            append_first: u64_at(28),
+            rewrite_first: u64_at(36),
+            rewrite_last: u64_at(44),
+            rewrite_bytes: u64_at(52),
         },
     )
 }
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_slot_counts_and_a_torn_one_leaves_the_other() {
+    fn the_newest_slot_is_used_and_the_other_if_it_is_torn() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("guard");
         assert!(GuardFile::open(&path).unwrap().is_none());
@@ -189,27 +189,27 @@ mod tests {
         for sequence in 1..6 {
             file.update(|guard| guard.sequence = sequence).unwrap();
             assert_eq!(reopened(&path).sequence, sequence);
-            let whole = std::fs::read(&path).unwrap();
+            let intact = std::fs::read(&path).unwrap();
             for slot in 0..2 {
                 for at in 0..SLOT_LEN {
-                    let mut torn = whole.clone();
-                    torn[slot * SLOT_DISTANCE as usize + at] ^= 0x10;
+                    let mut torn = intact.clone();
+                    torn[slot * SLOT_STRIDE as usize + at] ^= 0x10;
                     std::fs::write(&path, torn).unwrap();
                     assert!(reopened(&path).sequence + 1 >= sequence);
                 }
             }
-            std::fs::write(&path, whole).unwrap();
+            std::fs::write(&path, intact).unwrap();
         }
     }
 
     #[test]
-    fn without_a_readable_slot_it_is_damaged() {
+    fn a_guard_without_a_readable_slot_is_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("guard");
         drop(GuardFile::create(&path).unwrap());
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[20] ^= 1;
-        bytes[SLOT_DISTANCE as usize + 20] ^= 1;
+        bytes[SLOT_STRIDE as usize + 20] ^= 1;
         std::fs::write(&path, bytes).unwrap();
         assert!(matches!(GuardFile::open(&path), Err(StorageError::Damaged { .. })));
         std::fs::write(&path, []).unwrap();

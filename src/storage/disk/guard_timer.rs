@@ -6,10 +6,10 @@ use super::files::LogFiles;
 use super::LogOptions;
 use crate::storage::StorageError;
 
-/// The last update of the guard.
+/// When the guard was last updated, and how long that took.
 pub(super) struct GuardTimer {
-    pub updated: Instant,
-    pub took: Duration,
+    pub updated_at: Instant,
+    pub last_duration: Duration,
 }
 
 impl GuardTimer {
@@ -18,16 +18,16 @@ impl GuardTimer {
         if !files.guard_is_behind() {
             return Ok(None);
         }
-        let pause = self.took.saturating_mul(options.guard_pause_factor);
+        let pause = self.last_duration.saturating_mul(options.guard_pause_factor);
         let period = options.guard_period.max(pause);
         let start = Instant::now();
-        let left = period.saturating_sub(start.duration_since(self.updated));
-        if !left.is_zero() {
-            return Ok(Some(left));
+        let remaining = period.saturating_sub(start.duration_since(self.updated_at));
+        if !remaining.is_zero() {
+            return Ok(Some(remaining));
         }
         files.update_guard()?;
-        self.updated = Instant::now();
-        self.took = start.elapsed();
+        self.updated_at = Instant::now();
+        self.last_duration = start.elapsed();
         Ok(None)
     }
 }

@@ -1,7 +1,7 @@
-//! Makes a start read what the disk holds, and not what the kernel has kept in memory.
+//! Makes a starting node read its log from the disk, and not from the kernel's page cache.
 //!
-//! If the kernel cannot write a page, one fsync fails, and then the page counts as written. The page stays in memory
-//! with data that the disk lacks, also after the process has ended. A start that read such pages would rely on writes
+//! If the kernel cannot write a page, one fsync fails, and the kernel marks the page as clean. The page stays in memory
+//! with data that the disk lacks, also after the process has ended. A node that read such pages would rely on writes
 //! that never reached the disk. The next power loss would lose these writes, and everything that was acknowledged after
 //! them.
 
@@ -20,7 +20,7 @@ thread_local! {
 /// The files that the previous process may have written without a successful fsync: raft-engine syncs a file before it
 /// begins the next one.
 pub(super) fn unsynced_files(dir: &Path, listing: &Listing) -> Vec<PathBuf> {
-    let newest = |queue| listing.of(queue).last().map(|number| dir.join("log").join(file_name(queue, *number)));
+    let newest = |queue| listing.files_of(queue).last().map(|number| dir.join("log").join(file_name(queue, *number)));
     let newest = [FileQueue::Append, FileQueue::Rewrite].into_iter().filter_map(newest);
     newest.chain([dir.join("guard")].into_iter().filter(|guard| guard.exists())).collect()
 }
@@ -31,19 +31,19 @@ pub(super) fn sync_and_drop(path: &Path) -> Result<(), StorageError> {
     DROPPED.with_borrow_mut(|dropped| dropped.push(path.to_path_buf()));
     let synced = File::open(path).and_then(|file| file.sync_data());
     synced.map_err(|error| StorageError::io(path, "sync", error))?;
-    drop_written(path);
+    drop_clean_pages(path);
     Ok(())
 }
 
-/// Drops the pages that count as written, so that the next read comes from the disk. Not every file system can do this.
+/// Drops the file's clean pages, so that the next read comes from the disk. Not every file system can do this.
 #[cfg(any(target_os = "linux", target_os = "android"))]
-pub(super) fn drop_written(path: &Path) {
+pub(super) fn drop_clean_pages(path: &Path) {
     let _ = File::open(path).map(|file| rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed));
 }
 
 /// macOS has no such call.
 #[cfg(target_vendor = "apple")]
-pub(super) fn drop_written(_: &Path) {}
+pub(super) fn drop_clean_pages(_: &Path) {}
 
 #[cfg(test)]
 #[cfg(target_os = "linux")]
@@ -63,7 +63,7 @@ mod tests {
         const CONTENT: [u8; 10_000] = [7; 10_000];
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        // The kernel keeps a page that it uses at that moment.
+        // Several attempts, because the kernel does not evict a page that is in use at that moment.
         (0..100).any(|_| {
             std::fs::write(&path, CONTENT).unwrap();
             evict(&path);
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_read_is_one_of_the_disk() {
+    fn the_next_read_comes_from_the_disk() {
         // Pages cannot be evicted in tmpfs, or in a sandbox that emulates the kernel.
         let file_system_evicts = is_read_from_disk(|path| {
             let file = File::open(path).unwrap();

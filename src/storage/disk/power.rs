@@ -18,35 +18,35 @@ pub struct Power(Arc<PowerState>);
 
 #[derive(Default)]
 struct PowerState {
-    unsynced: Mutex<Vec<Write>>,
+    unsynced: Mutex<Vec<UnsyncedWrite>>,
     /// Syncs until the power fails.
     syncs_left: Mutex<Option<usize>>,
 }
 
-struct Write {
+struct UnsyncedWrite {
     path: PathBuf,
-    at: u64,
-    before: Vec<u8>,
+    offset: u64,
+    old_bytes: Vec<u8>,
 }
 
 impl Power {
     /// Records a write that is about to be made.
-    pub(super) fn record_write(&self, path: &Path, file: &File, at: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut before = vec![0; bytes.len()];
+    pub(super) fn record_write(&self, path: &Path, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut old_bytes = vec![0; bytes.len()];
         let mut read = 0;
-        while read < before.len() {
-            match file.read_at(&mut before[read..], at + read as u64)? {
+        while read < old_bytes.len() {
+            match file.read_at(&mut old_bytes[read..], offset + read as u64)? {
                 0 => break,
                 more => read += more,
             }
         }
-        self.0.unsynced.lock().push(Write { path: path.to_path_buf(), at, before });
+        self.0.unsynced.lock().push(UnsyncedWrite { path: path.to_path_buf(), offset, old_bytes });
         Ok(())
     }
 
     /// Returns an error if the power has failed before this sync. So nothing that comes after the sync happens, such as
     /// the creation of the log's next file.
-    pub(super) fn check(&self) -> io::Result<()> {
+    pub(super) fn check_before_sync(&self) -> io::Result<()> {
         match self.0.syncs_left.lock().as_mut() {
             Some(0) => Err(io::Error::other("the power has failed")),
             Some(left) => {
@@ -58,34 +58,39 @@ impl Power {
     }
 
     /// Records that a file was synced.
-    pub(super) fn synced(&self, path: &Path) {
+    pub(super) fn record_sync(&self, path: &Path) {
         self.0.unsynced.lock().retain(|write| write.path != path);
     }
 
     /// Makes the power fail after this many more syncs.
-    pub fn fail(&self, syncs: usize) {
+    pub fn fail_after_syncs(&self, syncs: usize) {
         *self.0.syncs_left.lock() = Some(syncs);
     }
 
-    /// Whether [`Self::fail`] was called.
+    /// Whether [`Self::fail_after_syncs`] was called.
     pub(super) fn has_failed(&self) -> bool {
         self.0.syncs_left.lock().is_some()
     }
 
-    /// Copies a directory as the next start finds it. `kept` takes the length of each write that was not synced, and
+    /// Copies a directory as the next start finds it. `surviving_bytes` takes the length of each unsynced write, and
     /// returns how many of its first bytes are on the disk. That number is rounded down to a whole sector.
-    pub fn copy(&self, from: &Path, to: &Path, mut kept: impl FnMut(usize) -> usize) -> io::Result<()> {
+    pub fn copy_after_power_loss(
+        &self,
+        from: &Path,
+        to: &Path,
+        mut surviving_bytes: impl FnMut(usize) -> usize,
+    ) -> io::Result<()> {
         copy_all(from, to)?;
         for write in self.0.unsynced.lock().iter().rev() {
-            let (begin, bytes) = (write.at, write.before.len());
-            let mut kept = kept(bytes).min(bytes);
+            let (begin, bytes) = (write.offset, write.old_bytes.len());
+            let mut kept = surviving_bytes(bytes).min(bytes);
             if kept < bytes {
                 let end = (begin + kept as u64) / SECTOR_BYTES * SECTOR_BYTES;
                 kept = end.saturating_sub(begin) as usize;
             }
             let Ok(path) = write.path.strip_prefix(from) else { continue };
             let file = OpenOptions::new().write(true).open(to.join(path))?;
-            file.write_all_at(&write.before[kept..], write.at + kept as u64)?;
+            file.write_all_at(&write.old_bytes[kept..], write.offset + kept as u64)?;
         }
         Ok(())
     }

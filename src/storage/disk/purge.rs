@@ -1,13 +1,13 @@
 //! Decides when to purge the log, so that a purge is always short (rule P4).
 //!
 //! raft-engine's purge deletes append files without live data. If a group still has many entries in old files, the
-//! purge first reports that the group should be compacted. At the tenth call it rewrites all these entries, up to 70 %
-//! of the log, at once and on the calling thread. [`PurgePlan`] knows which file holds which entries, and allows a
-//! purge only if no group would be reported. The purge then deletes files, and rewrites fewer than [`FEW_ENTRIES`]
-//! entries of each group.
+//! purge first reports that the group should be compacted. The tenth purge rewrites all these entries, up to 70 % of
+//! the log, at once and on the calling thread. [`PurgePlan`] tracks which file holds which entries, and allows a purge
+//! only if no group would be reported. The purge then deletes files, and rewrites fewer than
+//! [`REWRITE_ENTRIES_LIMIT`] entries of each group.
 //!
 //! A group that grows is compacted now and then. An idle group is not, and its old entries would prevent the deletion
-//! of their file and all later ones. So the writer writes them again, at the log's end (`DiskWriter::renew`).
+//! of their file and all later ones. So the writer writes them again, at the log's end (`DiskWriter::reappend`).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +16,7 @@ use crate::storage::GroupState;
 
 /// If a group has fewer entries than this in old files, raft-engine 0.4.2 rewrites them at once. The value is
 /// raft-engine's.
-const FEW_ENTRIES: u64 = 32;
+const REWRITE_ENTRIES_LIMIT: u64 = 32;
 
 /// An append file that takes no more entries.
 struct ClosedFile {
@@ -32,7 +32,7 @@ pub(super) struct PurgePlan {
     /// The first and last append file after the last purge. Until one of them changes, another purge has no effect.
     last_purge: Option<(u64, u64)>,
     /// The size of the append files after the last purge.
-    pub left_bytes: u64,
+    pub bytes_after_purge: u64,
 }
 
 impl PurgePlan {
@@ -41,21 +41,21 @@ impl PurgePlan {
     pub fn new(
         threshold_bytes: u64,
         span: Option<(u64, u64)>,
-        rewritten: bool,
+        has_rewritten_data: bool,
         groups: &BTreeMap<GroupId, GroupState>,
     ) -> Self {
-        let mut plan = Self { closed: VecDeque::new(), threshold_bytes, last_purge: None, left_bytes: 0 };
-        if rewritten {
-            plan.close(0..1, groups);
+        let mut plan = Self { closed: VecDeque::new(), threshold_bytes, last_purge: None, bytes_after_purge: 0 };
+        if has_rewritten_data {
+            plan.record_closed_files(0..1, groups);
         }
         if let Some((first, last)) = span {
-            plan.close(first..last, groups);
+            plan.record_closed_files(first..last, groups);
         }
         plan
     }
 
     /// Records that these files were closed.
-    pub fn close(&mut self, numbers: std::ops::Range<u64>, groups: &BTreeMap<GroupId, GroupState>) {
+    pub fn record_closed_files(&mut self, numbers: std::ops::Range<u64>, groups: &BTreeMap<GroupId, GroupState>) {
         for number in numbers {
             let last_index = groups.iter().map(|(group, state)| (*group, state.last_index)).collect();
             self.closed.push_back(ClosedFile { number, last_index });
@@ -65,7 +65,7 @@ impl PurgePlan {
     /// The groups whose old entries prevent a purge; empty if the log can be purged now, and `None` if no purge is
     /// needed. `bytes` is the size of all append files. If disk space is low, the log is purged even below the
     /// threshold.
-    pub fn obstacles(
+    pub fn blocking_groups(
         &mut self,
         (first, last): (u64, u64),
         bytes: u64,
@@ -87,7 +87,7 @@ impl PurgePlan {
         // entries in the oldest 70 %.
         let compact_below = (first + files / 5).min(last - 1);
         let rewrite_to = (first + files * 7 / 10).min(last - 1);
-        let is_obstacle = |(group, state): &(&GroupId, &GroupState)| {
+        let blocks_purge = |(group, state): &(&GroupId, &GroupState)| {
             let oldest = self
                 .closed
                 .iter()
@@ -99,27 +99,27 @@ impl PurgePlan {
                 .rev()
                 .find(|file| file.number <= rewrite_to)
                 .map_or(0, |file| file.live_entries_max(**group, state));
-            old_entries >= FEW_ENTRIES && (oldest < compact_below || oldest <= first)
+            old_entries >= REWRITE_ENTRIES_LIMIT && (oldest < compact_below || oldest <= first)
         };
-        Some(groups.iter().filter(is_obstacle).map(|(group, _)| *group).collect())
+        Some(groups.iter().filter(blocks_purge).map(|(group, _)| *group).collect())
     }
 
     /// Records that all entries of these groups were written again, to file `number` and later ones.
-    pub fn renewed(&mut self, groups: &[GroupId], number: u64) {
+    pub fn record_reappend(&mut self, groups: &[GroupId], number: u64) {
         for file in self.closed.iter_mut().filter(|file| file.number < number) {
             file.last_index.retain(|group, _| !groups.contains(group));
         }
     }
 
     /// Allows another purge of the same files, because the log was compacted.
-    pub fn retry(&mut self) {
+    pub fn allow_repeat(&mut self) {
         self.last_purge = None;
     }
 
     /// Records a purge, the files that it has left, and their size.
-    pub fn done(&mut self, (first, last): (u64, u64), bytes: u64) {
+    pub fn record_purge(&mut self, (first, last): (u64, u64), bytes: u64) {
         self.last_purge = Some((first, last));
-        self.left_bytes = bytes;
+        self.bytes_after_purge = bytes;
     }
 }
 
@@ -150,20 +150,20 @@ mod tests {
         is_space_low: bool,
         groups: &BTreeMap<GroupId, GroupState>,
     ) -> bool {
-        plan.obstacles(span, bytes, is_space_low, groups).is_some_and(|obstacles| obstacles.is_empty())
+        plan.blocking_groups(span, bytes, is_space_low, groups).is_some_and(|obstacles| obstacles.is_empty())
     }
 
     /// Ten files with a hundred entries of one group in each, and a few of another in the first.
     fn plan() -> PurgePlan {
         let mut plan = PurgePlan::new(400, None, false, &BTreeMap::new());
         for file in 1..10 {
-            plan.close(file..file + 1, &groups(&[(0, file * 100), (0, 5)]));
+            plan.record_closed_files(file..file + 1, &groups(&[(0, file * 100), (0, 5)]));
         }
         plan
     }
 
     #[test]
-    fn nothing_is_purged_while_a_group_would_be_asked_to_compact() {
+    fn nothing_is_purged_while_raft_engine_would_report_a_group() {
         for (truncated, due) in [(0, false), (99, false), (150, false), (199, false), (200, true), (950, true)] {
             assert_eq!(
                 is_due(&mut plan(), (1, 10), 1000, false, &groups(&[(truncated, 1000), (0, 5)])),
@@ -174,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn a_short_log_is_left_alone_and_a_purge_is_not_repeated() {
+    fn a_short_log_is_not_purged_and_a_purge_is_not_repeated() {
         let all = groups(&[(1000, 1000), (5, 5)]);
         assert!(!is_due(&mut plan(), (7, 10), 400, false, &all));
         assert!(is_due(&mut plan(), (7, 10), 400, true, &all), "but not where room is short");
         let mut plan = plan();
         assert!(is_due(&mut plan, (1, 10), 1000, false, &all));
-        plan.done((1, 10), 1000);
+        plan.record_purge((1, 10), 1000);
         assert!(!is_due(&mut plan, (1, 10), 1000, true, &all));
         assert!(is_due(&mut plan, (1, 11), 1100, false, &all));
     }
@@ -193,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn groups_that_are_not_compacted_are_obstacles_until_they_are_renewed() {
+    fn uncompacted_groups_block_a_purge_until_their_entries_are_written_again() {
         let mut plan = plan();
         let all = groups(&[(950, 1000), (0, 5), (0, 40)]);
         for file in &mut plan.closed {
             file.last_index.insert(3, 40);
         }
-        assert_eq!(plan.obstacles((1, 10), 1000, false, &all), Some(vec![3]));
-        plan.renewed(&[3], 10);
-        assert_eq!(plan.obstacles((1, 10), 1000, false, &all), Some(vec![]));
+        assert_eq!(plan.blocking_groups((1, 10), 1000, false, &all), Some(vec![3]));
+        plan.record_reappend(&[3], 10);
+        assert_eq!(plan.blocking_groups((1, 10), 1000, false, &all), Some(vec![]));
     }
 }

@@ -7,8 +7,8 @@ use raft::eraftpb::Entry;
 use raft_engine::Error;
 
 use super::files;
-use super::store::Store;
-use super::stored::{Entries, StoredEntry};
+use super::store::LogStore;
+use super::stored_entry::{Entries, StoredEntry};
 use crate::ids::GroupId;
 use crate::storage::{ByteLimit, LogReader, StorageError};
 
@@ -20,10 +20,10 @@ const CHUNK_ENTRIES: u64 = 1024;
 const CHUNK_BYTES_MAX: u64 = 1 << 30;
 
 /// How many times a read is attempted, if the entries' file is purged meanwhile.
-const ATTEMPTS: u32 = 8;
+const READ_ATTEMPTS: u32 = 8;
 
 /// The log's reader, shared between threads.
-pub(super) struct DiskReader(pub Arc<Store>);
+pub(super) struct DiskReader(pub Arc<LogStore>);
 
 impl LogReader for DiskReader {
     fn entries(&self, group: GroupId, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StorageError> {
@@ -32,9 +32,9 @@ impl LogReader for DiskReader {
         let mut next = low;
         while next < high {
             let end = high.min(next.saturating_add(CHUNK_ENTRIES));
-            // In the log, each entry is one byte longer.
-            let bytes = limit.left.saturating_add(CHUNK_ENTRIES).min(CHUNK_BYTES_MAX);
-            let chunk = self.chunk(group, next, end, bytes)?;
+            // Each stored entry has one more byte: its format version.
+            let bytes = limit.bytes_left.saturating_add(CHUNK_ENTRIES).min(CHUNK_BYTES_MAX);
+            let chunk = self.read_chunk(group, next, end, bytes)?;
             let is_cut_by_limit = (chunk.len() as u64) < end - next && bytes < CHUNK_BYTES_MAX;
             next += chunk.len() as u64;
             for stored in chunk {
@@ -52,7 +52,13 @@ impl LogReader for DiskReader {
 }
 
 impl DiskReader {
-    fn chunk(&self, group: GroupId, low: u64, high: u64, max_bytes: u64) -> Result<Vec<StoredEntry>, StorageError> {
+    fn read_chunk(
+        &self,
+        group: GroupId,
+        low: u64,
+        high: u64,
+        max_bytes: u64,
+    ) -> Result<Vec<StoredEntry>, StorageError> {
         let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
         let mut attempt = 1;
         loop {
@@ -71,7 +77,7 @@ impl DiskReader {
                 Ok(()) if !chunk.is_empty() => return Ok(chunk),
                 // After raft-engine has looked up the entries' position, the writer may have purged or replaced them:
                 // try again.
-                _ if attempt < ATTEMPTS => {
+                _ if attempt < READ_ATTEMPTS => {
                     attempt += 1;
                     std::thread::yield_now();
                 }
@@ -83,22 +89,22 @@ impl DiskReader {
                     let last = self.0.peek(|engine| engine.last_index(group).unwrap_or(0));
                     return Err(StorageError::Unavailable { group, index: high - 1, last });
                 }
-                Err(Error::Io(error)) => return Err(StorageError::io(&self.0.log, "read", error)),
-                Err(error) => return Err(self.unreadable(group, low..high, &error)),
+                Err(Error::Io(error)) => return Err(StorageError::io(&self.0.log_dir, "read", error)),
+                Err(error) => return Err(self.damage_error(group, low..high, &error)),
             }
         }
     }
 
     /// The error for a range that cannot be read. It names the first damaged entry and its file.
-    fn unreadable(&self, group: GroupId, range: Range<u64>, error: &Error) -> StorageError {
+    fn damage_error(&self, group: GroupId, range: Range<u64>, error: &Error) -> StorageError {
         let Range { start, end } = range;
         for index in start..end {
             if let Err(error) = self.0.read(|engine| engine.get_entry::<Entries>(group, index)) {
-                let file = files::last_read().map_or_else(|| self.0.log.clone(), |name| self.0.log.join(name));
+                let file = files::last_read().map_or_else(|| self.0.log_dir.clone(), |name| self.0.log_dir.join(name));
                 return StorageError::damaged(file, format!("entry {index} of group {group} cannot be read ({error})"));
             }
         }
         let detail = format!("entries {start} to {} of group {group} cannot be read ({error})", end - 1);
-        StorageError::damaged(&self.0.log, detail)
+        StorageError::damaged(&self.0.log_dir, detail)
     }
 }

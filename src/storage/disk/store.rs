@@ -15,8 +15,8 @@ use crate::ids::GroupId;
 use crate::storage::StorageError;
 
 /// An open log, shared by its writer and its reader.
-pub(super) struct Store {
-    /// `None` only while this is dropped.
+pub(super) struct LogStore {
+    /// `None` only during `drop`.
     engine: Option<Engine<LogFiles>>,
     /// The lock of the data directory, which the snapshot store shares: the directory stays locked until both stores
     /// are dropped. `None` if the log is opened read-only.
@@ -24,19 +24,19 @@ pub(super) struct Store {
     log_id: u64,
     pub files: LogFiles,
     /// The directory of the log files.
-    pub log: PathBuf,
+    pub log_dir: PathBuf,
     /// Per group: truncated index, last index.
     pub bounds: RwLock<BTreeMap<GroupId, (u64, u64)>>,
 }
 
-impl Store {
+impl LogStore {
     pub fn new(engine: Engine<LogFiles>, lock: Option<Arc<DataDirLock>>, files: LogFiles, log: &Path) -> Self {
         Self {
             engine: Some(engine),
             lock,
             log_id: block_cache::next_log_id(),
             files,
-            log: log.to_path_buf(),
+            log_dir: log.to_path_buf(),
             bounds: RwLock::default(),
         }
     }
@@ -76,12 +76,12 @@ impl Store {
     /// only copies of the files are used afterwards. In a long run, leaked instances of raft-engine would use up all
     /// descriptors and threads.
     #[cfg(feature = "mutants")]
-    fn is_simulated(&self) -> bool {
+    fn has_simulated_power_failure(&self) -> bool {
         self.files.power().has_failed()
     }
 
     #[cfg(not(feature = "mutants"))]
-    fn is_simulated(&self) -> bool {
+    fn has_simulated_power_failure(&self) -> bool {
         false
     }
 
@@ -97,15 +97,15 @@ impl Store {
             result => {
                 self.files.freeze();
                 let detail = result.err().map_or_else(|| "a file operation failed".to_owned(), |e| e.to_string());
-                Err(self.files.take_failure().unwrap_or_else(|| StorageError::damaged(&self.log, detail)))
+                Err(self.files.take_failure().unwrap_or_else(|| StorageError::damaged(&self.log_dir, detail)))
             }
         }
     }
 }
 
-impl Drop for Store {
+impl Drop for LogStore {
     fn drop(&mut self) {
-        if self.files.is_frozen() && !self.is_simulated() {
+        if self.files.is_frozen() && !self.has_simulated_power_failure() {
             // Dropping raft-engine would sync, and panic if that fails. The lock is leaked as well: no other node of
             // this process may write to files that the leaked raft-engine has open.
             std::mem::forget(self.engine.take());

@@ -10,7 +10,7 @@ use raft::eraftpb::{Entry, HardState};
 
 use super::directory::file_name;
 use super::faults::DiskFaults;
-use super::stored::{Entries, StoredEntry};
+use super::stored_entry::{Entries, StoredEntry};
 use super::*;
 use crate::storage::conformance::{self, batch, entries, truncated};
 use crate::storage::{memory, GroupWrite, LogReader, LogWriter, WriteBatch};
@@ -24,11 +24,11 @@ pub(super) const SMALL: LogOptions = LogOptions {
     guard_pause_factor: 10,
 };
 
-pub(super) fn opened(dir: &Path) -> (DiskWriter, DiskReader, Recovered) {
+pub(super) fn open_small(dir: &Path) -> (DiskWriter, DiskReader, Recovered) {
     open_with(dir, SMALL).unwrap()
 }
 
-fn error_of(dir: &Path) -> StorageError {
+fn open_error(dir: &Path) -> StorageError {
     match open_with(dir, SMALL) {
         Ok(_) => panic!("{} was opened", dir.display()),
         Err(error) => error,
@@ -36,7 +36,7 @@ fn error_of(dir: &Path) -> StorageError {
 }
 
 /// A copy of the directory as a crash of the process leaves it now: with the page cache, and without any destructor.
-pub(super) fn crashed(dir: &Path) -> tempfile::TempDir {
+pub(super) fn crash_copy(dir: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     copy_dir(dir, copy.path());
     copy
@@ -54,21 +54,21 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-pub(super) fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(super) fn log_contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let log = fs::read_dir(dir.join("log")).unwrap();
     log.map(|entry| entry.unwrap().path()).map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
-pub(super) fn newest(dir: &Path) -> PathBuf {
+pub(super) fn newest_log_file(dir: &Path) -> PathBuf {
     let listing = Listing::read(&dir.join("log")).unwrap();
     dir.join("log").join(file_name(FileQueue::Append, *listing.append.last().unwrap()))
 }
 
-fn last_of(found: &Recovered, group: GroupId) -> u64 {
+fn last_index_of(found: &Recovered, group: GroupId) -> u64 {
     found.groups.get(&group).map_or(0, |state| state.last_index)
 }
 
-/// On a slow disk the guard is updated less often, and `maintain` returns when the next update is due.
+/// Calls `maintain` until the guard is up to date. On a slow disk, the next update may not be due at once.
 fn write_guard(writer: &mut DiskWriter) {
     while let Some(wait) = writer.maintain().unwrap() {
         std::thread::sleep(wait);
@@ -83,16 +83,16 @@ pub(super) fn write_small(writer: &mut DiskWriter, indexes: std::ops::Range<u64>
 
 #[test]
 fn the_disk_conforms() {
-    let home = tempfile::tempdir().unwrap();
+    let root = tempfile::tempdir().unwrap();
     let next = std::cell::Cell::new(0);
     conformance::conformance(|| {
         next.set(next.get() + 1);
-        open(&home.path().join(next.get().to_string())).unwrap()
+        open(&root.path().join(next.get().to_string())).unwrap()
     });
 }
 
 #[test]
-fn what_was_written_is_there_after_reopening() {
+fn written_data_survives_reopening() {
     let dir = tempfile::tempdir().unwrap();
     conformance::reopening(|| open(dir.path()).unwrap());
 }
@@ -100,38 +100,38 @@ fn what_was_written_is_there_after_reopening() {
 #[test]
 fn the_directory_is_taken_by_one_node_at_a_time() {
     let dir = tempfile::tempdir().unwrap();
-    let (writer, reader, _) = opened(dir.path());
-    let error = error_of(dir.path());
+    let (writer, reader, _) = open_small(dir.path());
+    let error = open_error(dir.path());
     assert!(matches!(error, StorageError::Locked { .. }), "{error}");
     assert!(error.to_string().contains("another node"), "{error}");
     drop(writer);
-    assert!(matches!(error_of(dir.path()), StorageError::Locked { .. }));
+    assert!(matches!(open_error(dir.path()), StorageError::Locked { .. }));
     drop(reader);
-    opened(dir.path());
+    open_small(dir.path());
 }
 
 #[test]
 fn a_newer_format_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    drop(opened(dir.path()));
+    drop(open_small(dir.path()));
     fs::write(dir.path().join("FORMAT"), "aioraft data directory, format 3\n").unwrap();
-    let error = error_of(dir.path());
+    let error = open_error(dir.path());
     assert!(matches!(error, StorageError::NewerFormat { found: 3, supported: 2, .. }), "{error}");
     for other in [&b"something else"[..], b"aioraft\xa0data directory, format 1", b""] {
         fs::write(dir.path().join("FORMAT"), other).unwrap();
-        let error = error_of(dir.path());
+        let error = open_error(dir.path());
         assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
         assert!(error.to_string().contains("should say 'aioraft data directory, format 1', and says \""), "{error}");
     }
     fs::remove_file(dir.path().join("FORMAT")).unwrap();
-    assert!(matches!(error_of(dir.path()), StorageError::Damaged { .. }));
+    assert!(matches!(open_error(dir.path()), StorageError::Damaged { .. }));
 }
 
 #[test]
-fn a_directory_with_another_group_than_the_first_has_a_format_that_older_builds_refuse() {
+fn a_second_group_raises_the_format_so_that_older_builds_refuse_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     let format = || fs::read_to_string(dir.path().join("FORMAT")).unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     writer.write(batch([entries(1, 1..4, 1, 10)])).unwrap();
     assert_eq!(format(), "aioraft data directory, format 1\n");
     writer.write(batch([entries(9, 1..4, 1, 10)])).unwrap();
@@ -143,12 +143,12 @@ fn a_directory_with_another_group_than_the_first_has_a_format_that_older_builds_
 }
 
 #[test]
-fn a_file_in_the_place_of_the_directory_is_named() {
+fn the_error_names_a_file_in_the_path_of_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("data");
     fs::write(&file, "").unwrap();
     for data_dir in [file.clone(), file.join("deeper/still")] {
-        match error_of(&data_dir) {
+        match open_error(&data_dir) {
             StorageError::NotADirectory { path } => assert_eq!(path, file),
             error => panic!("{error}"),
         }
@@ -158,7 +158,7 @@ fn a_file_in_the_place_of_the_directory_is_named() {
 #[test]
 fn a_creation_that_was_interrupted_is_finished() {
     let dir = tempfile::tempdir().unwrap();
-    drop(opened(dir.path()));
+    drop(open_small(dir.path()));
     // The order of creation is lock, guard, format, snapshots, log.
     for left in [vec![], vec!["LOCK"], vec!["LOCK", "guard"], vec!["LOCK", "guard", "FORMAT"]] {
         let copy = tempfile::tempdir().unwrap();
@@ -170,35 +170,35 @@ fn a_creation_that_was_interrupted_is_finished() {
                 fs::copy(dir.path().join(name), copy.path().join(name)).unwrap();
             }
         }
-        opened(copy.path());
+        open_small(copy.path());
     }
 }
 
 #[test]
-fn defect_1_a_failed_fsync_stops_the_log_for_good() {
-    for good in 0..4 {
+fn defect_1_a_failed_fsync_stops_the_log_permanently() {
+    for good_syncs in 0..4 {
         let dir = tempfile::tempdir().unwrap();
-        let (mut writer, reader, _) = opened(dir.path());
+        let (mut writer, reader, _) = open_small(dir.path());
         write_small(&mut writer, 1..5);
-        writer.store.files.set_faults(DiskFaults { syncs_left: Some(good), ..Default::default() });
-        write_small(&mut writer, 5..5 + good);
-        let error = writer.write(batch([entries(1, 5 + good..6 + good, 1, 40)])).unwrap_err();
+        writer.store.files.set_faults(DiskFaults { syncs_left: Some(good_syncs), ..Default::default() });
+        write_small(&mut writer, 5..5 + good_syncs);
+        let error = writer.write(batch([entries(1, 5 + good_syncs..6 + good_syncs, 1, 40)])).unwrap_err();
         assert!(matches!(&error, StorageError::Io { operation: "sync", .. }), "{error}");
         // The disk works again, but the log must not continue.
         writer.store.files.set_faults(DiskFaults::default());
-        let before = contents(dir.path());
+        let before = log_contents(dir.path());
         for _ in 0..3 {
-            let error = writer.write(batch([entries(1, 5 + good..6 + good, 1, 40)])).unwrap_err();
+            let error = writer.write(batch([entries(1, 5 + good_syncs..6 + good_syncs, 1, 40)])).unwrap_err();
             assert!(matches!(error, StorageError::Failed { .. }), "{error}");
             assert!(matches!(writer.maintain(), Err(StorageError::Failed { .. })));
         }
-        assert_eq!(reader.entries(1, 1, 5 + good, u64::MAX).unwrap().len() as u64, 4 + good);
-        let copy = crashed(dir.path());
+        assert_eq!(reader.entries(1, 1, 5 + good_syncs, u64::MAX).unwrap().len() as u64, 4 + good_syncs);
+        let copy = crash_copy(dir.path());
         drop(writer);
         drop(reader);
-        assert!(before == contents(dir.path()), "the log was written to after its failure");
-        assert!(matches!(error_of(dir.path()), StorageError::Locked { .. }));
-        assert!(last_of(&opened(copy.path()).2, 1) >= 4 + good);
+        assert!(before == log_contents(dir.path()), "the log was written to after its failure");
+        assert!(matches!(open_error(dir.path()), StorageError::Locked { .. }));
+        assert!(last_index_of(&open_small(copy.path()).2, 1) >= 4 + good_syncs);
     }
 }
 
@@ -207,38 +207,38 @@ fn a_full_disk_goes_on_with_what_was_held_back_until_files_can_go() {
     let dir = tempfile::tempdir().unwrap();
     let options = LogOptions { reserve_bytes: 1 << 20, ..SMALL };
     let (mut writer, _reader, _) = open_with(dir.path(), options).unwrap();
-    let is_held = || dir.path().join("reserve").exists();
+    let has_reserve = || dir.path().join("reserve").exists();
     let files = |writer: &DiskWriter| writer.store.files.span(FileQueue::Append).unwrap();
     writer.maintain().unwrap();
-    assert!(!is_held(), "a short log has nothing to give");
+    assert!(!has_reserve(), "a short log has nothing to give");
     let mut last = 0;
     while files(&writer).1 < 3 {
         writer.write(batch([entries(1, last + 1..last + 11, 1, 700)])).unwrap();
         writer.maintain().unwrap();
         last += 10;
     }
-    assert!(is_held() && writer.figures().shortages == 0);
+    assert!(has_reserve() && writer.stats().compaction_requests == 0);
 
     writer.store.files.set_faults(DiskFaults { bytes_left: Some(0), ..Default::default() });
     writer.write(batch([entries(1, last + 1..last + 2, 1, 700)])).unwrap();
     writer.maintain().unwrap();
-    assert!(!is_held() && writer.figures().shortages == 1, "{:?}", writer.figures());
+    assert!(!has_reserve() && writer.stats().compaction_requests == 1, "{:?}", writer.stats());
     assert_eq!(files(&writer).0, 1, "everything is needed");
     writer.write(batch([truncated(1, last, 1)])).unwrap();
     writer.maintain().unwrap();
     assert!(files(&writer).0 > 1, "long before the log has as much as it may");
     writer.maintain().unwrap();
-    assert!(is_held(), "there is room again");
+    assert!(has_reserve(), "there is room again");
 }
 
-/// raft-engine would write a stack trace to standard error, as if aioraft had a bug.
+/// A panic in raft-engine would print a stack trace, as if aioraft had a bug.
 #[test]
-fn defect_1_a_failed_disk_makes_nothing_panic() {
+fn defect_1_a_disk_error_causes_no_panic() {
     thread_local!(static PANICS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) });
-    let others = std::panic::take_hook();
+    let previous_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         PANICS.set(PANICS.get() + 1);
-        others(info);
+        previous_hook(info);
     }));
     for faults in [
         DiskFaults { syncs_left: Some(0), ..Default::default() },
@@ -246,7 +246,7 @@ fn defect_1_a_failed_disk_makes_nothing_panic() {
         DiskFaults { bytes_left: Some(64 << 10), ..Default::default() },
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let (mut writer, reader, _) = opened(dir.path());
+        let (mut writer, reader, _) = open_small(dir.path());
         writer.store.files.set_faults(faults);
         let failed = (1..).step_by(3).find(|next| writer.write(batch([entries(1, *next..next + 3, 1, 700)])).is_err());
         assert!(failed.is_some());
@@ -258,7 +258,7 @@ fn defect_1_a_failed_disk_makes_nothing_panic() {
 #[test]
 fn a_sync_that_fails_while_closing_does_not_abort() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     write_small(&mut writer, 1..5);
     writer.store.files.set_faults(DiskFaults { syncs_left: Some(0), ..Default::default() });
     drop((writer, reader));
@@ -269,7 +269,7 @@ fn defect_2_a_full_disk_at_any_fill_level_leaves_a_log_that_opens() {
     // With some of these limits, the disk is full when the log changes to another file.
     for level in (0..140_000).step_by(4_999) {
         let dir = tempfile::tempdir().unwrap();
-        let (mut writer, reader, _) = opened(dir.path());
+        let (mut writer, reader, _) = open_small(dir.path());
         writer.store.files.set_faults(DiskFaults { bytes_left: Some(level), ..Default::default() });
         let mut next = 1;
         let (error, files) = loop {
@@ -288,31 +288,31 @@ fn defect_2_a_full_disk_at_any_fill_level_leaves_a_log_that_opens() {
         // each failure.
         let after = Listing::read(&dir.path().join("log")).unwrap().append.len();
         assert!(after == files || (after == files + 1 && level / (64 << 10) >= files as u64), "{files}, then {after}");
-        let copy = crashed(dir.path());
+        let copy = crash_copy(dir.path());
         drop((writer, reader));
-        let (_, reader, found) = opened(copy.path());
-        assert!(last_of(&found, 1) + 1 >= next, "{level}");
+        let (_, reader, found) = open_small(copy.path());
+        assert!(last_index_of(&found, 1) + 1 >= next, "{level}");
         assert_eq!(reader.entries(1, 1, next, u64::MAX).unwrap_or_default().len() as u64, next - 1);
     }
 }
 
 /// A log as a crash leaves it: the guard covers the first batches, but not the last ones.
-fn guarded(guarded: u64, unguarded: u64) -> (tempfile::TempDir, u64) {
+fn crashed_log(guarded: u64, unguarded: u64) -> (tempfile::TempDir, u64) {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, _reader, _) = opened(dir.path());
+    let (mut writer, _reader, _) = open_small(dir.path());
     write_small(&mut writer, 1..guarded + 1);
     write_guard(&mut writer);
-    let end = fs::metadata(newest(dir.path())).unwrap().len().min(writer.store.files.bytes());
+    let end = fs::metadata(newest_log_file(dir.path())).unwrap().len().min(writer.store.files.bytes());
     write_small(&mut writer, guarded + 1..guarded + unguarded + 1);
-    (crashed(dir.path()), end)
+    (crash_copy(dir.path()), end)
 }
 
 /// Opens a damaged copy. Either it has all that the guard covers, or it is refused and left unchanged.
-fn opens_whole_or_not_at_all(dir: &Path, guarded: u64) -> bool {
-    let before = contents(dir);
+fn opens_without_loss(dir: &Path, guarded: u64) -> bool {
+    let before = log_contents(dir);
     match open_with(dir, SMALL) {
         Ok((_writer, reader, found)) => {
-            let last = last_of(&found, 1);
+            let last = last_index_of(&found, 1);
             assert!(last >= guarded, "lost {last}..{guarded} in silence");
             // raft-engine's checksum does not cover a batch's compression type. That damage is found when the batch is
             // read.
@@ -330,7 +330,7 @@ fn opens_whole_or_not_at_all(dir: &Path, guarded: u64) -> bool {
             assert!(matches!(error, StorageError::LostTail { .. } | StorageError::Damaged { .. }), "{error}");
             // raft-engine may have created its lock and the first file of its other queue. No file is missing or
             // changed.
-            let after = contents(dir);
+            let after = log_contents(dir);
             assert!(before.iter().all(|(path, bytes)| after.get(path) == Some(bytes)), "a refused log was changed");
             false
         }
@@ -338,16 +338,16 @@ fn opens_whole_or_not_at_all(dir: &Path, guarded: u64) -> bool {
 }
 
 #[test]
-fn defect_3_a_tail_that_was_cut_is_refused_if_the_guard_knows_it() {
-    let (dir, _) = guarded(10, 5);
-    let whole = fs::read(newest(dir.path())).unwrap();
+fn defect_3_a_truncated_tail_is_refused_if_the_guard_covers_it() {
+    let (dir, _) = crashed_log(10, 5);
+    let intact = fs::read(newest_log_file(dir.path())).unwrap();
     // The space that is allocated in advance has zeros.
-    let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+    let end = intact.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     let (mut refused, mut opened) = (0, 0);
     for length in (0..=end).rev().step_by(13) {
-        let copy = crashed(dir.path());
-        fs::write(newest(copy.path()), &whole[..length]).unwrap();
-        match opens_whole_or_not_at_all(copy.path(), 10) {
+        let copy = crash_copy(dir.path());
+        fs::write(newest_log_file(copy.path()), &intact[..length]).unwrap();
+        match opens_without_loss(copy.path(), 10) {
             true => opened += 1,
             false => refused += 1,
         }
@@ -357,12 +357,12 @@ fn defect_3_a_tail_that_was_cut_is_refused_if_the_guard_knows_it() {
 
 #[test]
 fn defect_3_the_refusal_names_the_file_and_what_is_missing() {
-    let (dir, _) = guarded(10, 0);
-    let path = newest(dir.path());
-    let whole = fs::read(&path).unwrap();
-    fs::write(&path, &whole[..700]).unwrap();
+    let (dir, _) = crashed_log(10, 0);
+    let path = newest_log_file(dir.path());
+    let intact = fs::read(&path).unwrap();
+    fs::write(&path, &intact[..700]).unwrap();
     for _ in 0..2 {
-        match error_of(dir.path()) {
+        match open_error(dir.path()) {
             StorageError::LostTail { file, expected: 12, found } => {
                 assert_eq!(file, path);
                 assert!(found < 12, "{found}");
@@ -371,21 +371,21 @@ fn defect_3_the_refusal_names_the_file_and_what_is_missing() {
         }
     }
     // The other files were not changed: with the missing one restored, the log opens.
-    fs::write(&path, whole).unwrap();
-    assert_eq!(last_of(&opened(dir.path()).2, 1), 10);
+    fs::write(&path, intact).unwrap();
+    assert_eq!(last_index_of(&open_small(dir.path()).2, 1), 10);
 }
 
 #[test]
 fn defect_3_a_flipped_bit_is_never_a_silent_loss() {
-    let (dir, _) = guarded(10, 5);
-    let whole = fs::read(newest(dir.path())).unwrap();
-    let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+    let (dir, _) = crashed_log(10, 5);
+    let intact = fs::read(newest_log_file(dir.path())).unwrap();
+    let end = intact.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     for at in (0..end).step_by(7) {
-        let copy = crashed(dir.path());
-        let mut flipped = whole.clone();
+        let copy = crash_copy(dir.path());
+        let mut flipped = intact.clone();
         flipped[at] ^= 1 << (at % 8);
-        fs::write(newest(copy.path()), flipped).unwrap();
-        opens_whole_or_not_at_all(copy.path(), 10);
+        fs::write(newest_log_file(copy.path()), flipped).unwrap();
+        opens_without_loss(copy.path(), 10);
     }
 }
 
@@ -393,17 +393,17 @@ fn defect_3_a_flipped_bit_is_never_a_silent_loss() {
 #[test]
 fn defect_11_a_batch_torn_in_its_middle_is_cut_off_if_unacknowledged() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, _reader, _) = opened(dir.path());
+    let (mut writer, _reader, _) = open_small(dir.path());
     write_small(&mut writer, 1..6);
     write_guard(&mut writer);
     let begin = writer.store.files.bytes() as usize;
     writer.write(batch([entries(1, 6..9, 1, 4000)])).unwrap();
     let torn = |page: std::ops::Range<usize>, guarded: bool| {
-        let copy = crashed(dir.path());
+        let copy = crash_copy(dir.path());
         if guarded {
             fs::copy(dir.path().join("guard"), copy.path().join("guard")).unwrap();
         }
-        let path = newest(copy.path());
+        let path = newest_log_file(copy.path());
         let mut bytes = fs::read(&path).unwrap();
         bytes[page].fill(0);
         fs::write(&path, bytes).unwrap();
@@ -412,61 +412,61 @@ fn defect_11_a_batch_torn_in_its_middle_is_cut_off_if_unacknowledged() {
     let page = begin + 3000..begin + 7000;
     for _ in 0..2 {
         let copy = torn(page.clone(), false);
-        let (mut writer, reader, found) = opened(copy.path());
-        assert_eq!(last_of(&found, 1), 5);
+        let (mut writer, reader, found) = open_small(copy.path());
+        assert_eq!(last_index_of(&found, 1), 5);
         assert_eq!(reader.entries(1, 1, 6, u64::MAX).unwrap().len(), 5);
         // The log continues where it was cut.
         writer.write(batch([entries(1, 6..8, 2, 40)])).unwrap();
         drop((writer, reader));
-        let (_writer, reader, found) = opened(copy.path());
-        assert_eq!(last_of(&found, 1), 7);
+        let (_writer, reader, found) = open_small(copy.path());
+        assert_eq!(last_index_of(&found, 1), 7);
         assert_eq!(reader.entries(1, 1, 8, u64::MAX).unwrap()[6].term, 2);
     }
     // The same damage to data that the guard covers is not a torn end.
     write_guard(&mut writer);
     let copy = torn(page, true);
-    let before = contents(copy.path());
-    match error_of(copy.path()) {
-        StorageError::LostTail { file, .. } => assert_eq!(file, newest(copy.path())),
+    let before = log_contents(copy.path());
+    match open_error(copy.path()) {
+        StorageError::LostTail { file, .. } => assert_eq!(file, newest_log_file(copy.path())),
         error => panic!("{error}"),
     }
-    let after = contents(copy.path());
+    let after = log_contents(copy.path());
     assert!(before.iter().all(|(path, bytes)| after.get(path) == Some(bytes)), "a refused log was changed");
 }
 
 /// The power failed between the creation of a file and its header.
 #[test]
-fn a_newest_file_without_its_header_is_used_and_found_again() {
+fn a_newest_file_without_a_header_can_be_written_and_reopened() {
     for left in [&[][..], &[0; 200], b"RAFT-LOG"] {
         let dir = tempfile::tempdir().unwrap();
-        let (mut writer, reader, _) = opened(dir.path());
+        let (mut writer, reader, _) = open_small(dir.path());
         write_small(&mut writer, 1..6);
         drop((writer, reader));
         fs::write(dir.path().join("log").join(file_name(FileQueue::Append, 2)), left).unwrap();
         for last in 6..10 {
-            let (mut writer, reader, found) = opened(dir.path());
-            assert_eq!(last_of(&found, 1), last - 1);
+            let (mut writer, reader, found) = open_small(dir.path());
+            assert_eq!(last_index_of(&found, 1), last - 1);
             assert_eq!(reader.entries(1, 1, last, u64::MAX).unwrap().len() as u64, last - 1);
             write_small(&mut writer, last..last + 1);
-            assert_eq!(newest(dir.path()), dir.path().join("log").join(file_name(FileQueue::Append, 2)));
+            assert_eq!(newest_log_file(dir.path()), dir.path().join("log").join(file_name(FileQueue::Append, 2)));
         }
-        // The end of such a file is searched like that of any other.
-        let (mut writer, _reader, _) = opened(dir.path());
+        // A torn batch is found in a file with raft-engine's older header, too.
+        let (mut writer, _reader, _) = open_small(dir.path());
         write_guard(&mut writer);
-        let begin = writer.store.files.written(FileQueue::Append, 2) as usize;
+        let begin = writer.store.files.written_bytes(FileQueue::Append, 2) as usize;
         writer.write(batch([entries(1, 10..13, 1, 4000)])).unwrap();
-        let copy = crashed(dir.path());
-        let mut bytes = fs::read(newest(copy.path())).unwrap();
+        let copy = crash_copy(dir.path());
+        let mut bytes = fs::read(newest_log_file(copy.path())).unwrap();
         bytes[begin + 3000..begin + 7000].fill(0);
-        fs::write(newest(copy.path()), bytes).unwrap();
-        assert_eq!(last_of(&opened(copy.path()).2, 1), 9);
+        fs::write(newest_log_file(copy.path()), bytes).unwrap();
+        assert_eq!(last_index_of(&open_small(copy.path()).2, 1), 9);
     }
 }
 
 #[test]
-fn an_entry_that_cannot_be_read_is_named_with_its_file() {
+fn the_error_for_an_unreadable_entry_names_the_entry_and_its_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     for index in 1..200 {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 1, 1, 1000)]) }).unwrap();
     }
@@ -477,10 +477,10 @@ fn an_entry_that_cannot_be_read_is_named_with_its_file() {
     bytes[500] ^= 1;
     let first = u64::from(bytes[600]);
     fs::write(&path, bytes).unwrap();
-    let (_writer, reader, _) = opened(dir.path());
+    let (_writer, reader, _) = open_small(dir.path());
     match reader.entries(1, 1, 200, u64::MAX) {
-        Err(StorageError::Damaged { path: named, detail }) => {
-            assert_eq!(named, path);
+        Err(StorageError::Damaged { path: reported, detail }) => {
+            assert_eq!(reported, path);
             assert!(detail.starts_with(&format!("entry {first} of group 1 cannot be read (")), "{detail}");
         }
         other => panic!("{other:?}"),
@@ -490,44 +490,44 @@ fn an_entry_that_cannot_be_read_is_named_with_its_file() {
 #[test]
 fn a_log_without_its_guard_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     write_small(&mut writer, 1..5);
     drop((writer, reader));
     fs::remove_file(dir.path().join("guard")).unwrap();
     for _ in 0..2 {
-        assert!(matches!(error_of(dir.path()), StorageError::MissingGuard { .. }));
+        assert!(matches!(open_error(dir.path()), StorageError::MissingGuard { .. }));
     }
 }
 
 #[test]
 fn a_guard_without_its_log_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     write_small(&mut writer, 1..5);
     drop((writer, reader));
     fs::remove_dir_all(dir.path().join("log")).unwrap();
     for _ in 0..2 {
-        assert!(matches!(error_of(dir.path()), StorageError::LostTail { expected: 6, found: 0, .. }));
+        assert!(matches!(open_error(dir.path()), StorageError::LostTail { expected: 6, found: 0, .. }));
     }
 }
 
 #[test]
-fn the_guard_demands_only_what_was_synced() {
+fn the_guard_covers_only_synced_batches() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, _reader, _) = opened(dir.path());
+    let (mut writer, _reader, _) = open_small(dir.path());
     write_small(&mut writer, 1..5);
     let synced = writer.store.files.bytes();
     writer.write(WriteBatch { sync: false, ..batch([entries(1, 5..6, 1, 40)]) }).unwrap();
     writer.maintain().unwrap();
-    let copy = crashed(dir.path());
+    let copy = crash_copy(dir.path());
     let guard = GuardFile::open(&copy.path().join("guard")).unwrap().unwrap().get();
     assert_eq!(guard.sequence, 6);
-    // Power loss takes the batch that was not synced.
-    let path = newest(copy.path());
+    // Simulate a power loss: remove the batch that was not synced.
+    let path = newest_log_file(copy.path());
     let rewrite = fs::metadata(copy.path().join("log").join(file_name(FileQueue::Rewrite, 1))).unwrap().len();
     let bytes = fs::read(&path).unwrap();
     fs::write(&path, &bytes[..(synced - rewrite) as usize]).unwrap();
-    assert_eq!(last_of(&opened(copy.path()).2, 1), 4);
+    assert_eq!(last_index_of(&open_small(copy.path()).2, 1), 4);
 }
 
 #[test]
@@ -548,7 +548,7 @@ fn the_guard_is_written_once_a_period() {
 #[test]
 fn defect_4_a_file_missing_anywhere_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     for index in 1..400 {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 1, 1, 1000)]) }).unwrap();
     }
@@ -556,26 +556,26 @@ fn defect_4_a_file_missing_anywhere_is_refused() {
     let files = Listing::read(&dir.path().join("log")).unwrap().append;
     assert!(files.len() >= 5, "{files:?}");
     for number in files {
-        let copy = crashed(dir.path());
+        let copy = crash_copy(dir.path());
         fs::remove_file(copy.path().join("log").join(file_name(FileQueue::Append, number))).unwrap();
         for _ in 0..2 {
-            let error = error_of(copy.path());
+            let error = open_error(copy.path());
             assert!(matches!(error, StorageError::Damaged { .. } | StorageError::LostTail { .. }), "{number}: {error}");
         }
     }
 }
 
 #[test]
-fn defect_4_the_bounds_notice_missing_entries_by_themselves() {
+fn defect_4_the_bounds_record_alone_reveals_missing_entries() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     for index in 1..400 {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 1, 1, 1000)]) }).unwrap();
     }
     // The newest file has the records as well, as before a purge.
     let mut all = LogBatch::default();
     for (key, value) in
-        records::write_group(1, &GroupState { last_index: 399, terms: vec![run()], ..Default::default() })
+        records::encode_group(1, &GroupState { last_index: 399, terms: vec![first_term_run()], ..Default::default() })
     {
         all.put(1, key, value).unwrap();
     }
@@ -584,37 +584,37 @@ fn defect_4_the_bounds_notice_missing_entries_by_themselves() {
     // The guard records that the first file was purged.
     let mut guard = GuardFile::open(&dir.path().join("guard")).unwrap().unwrap();
     guard.update(|guard| guard.append_first = 2).unwrap();
-    opened(dir.path());
+    open_small(dir.path());
     fs::remove_file(dir.path().join("log").join(file_name(FileQueue::Append, 1))).unwrap();
-    let error = error_of(dir.path());
+    let error = open_error(dir.path());
     assert!(error.to_string().contains("group 1 has entries 1 to 399"), "{error}");
 }
 
-fn run() -> crate::storage::TermRun {
+fn first_term_run() -> crate::storage::TermRun {
     crate::storage::TermRun { first_index: 1, term: 1 }
 }
 
 #[test]
 fn defect_4_a_vote_in_a_file_before_the_missing_one_is_not_forgotten() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     let hard_state = Some(HardState { term: 1, vote: 3, commit: 0 });
     writer.write(batch([GroupWrite { group: 1, hard_state, ..Default::default() }])).unwrap();
     for index in 1..200 {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 1, 1, 1000)]) }).unwrap();
     }
-    // The newest file has all except the hard state.
+    // The newest file has all of the group's data except the hard state.
     writer.write(batch([truncated(1, 199, 1)])).unwrap();
     drop((writer, reader));
-    assert_eq!(opened(dir.path()).2.groups[&1].hard_state.vote, 3);
+    assert_eq!(open_small(dir.path()).2.groups[&1].hard_state.vote, 3);
     fs::remove_file(dir.path().join("log").join(file_name(FileQueue::Append, 2))).unwrap();
-    assert!(matches!(error_of(dir.path()), StorageError::Damaged { .. }));
+    assert!(matches!(open_error(dir.path()), StorageError::Damaged { .. }));
 }
 
 #[test]
 fn defect_4_a_closed_file_that_lost_its_last_batch_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     // Each group has only one batch, so no later batch shows that it is missing.
     for group in 1..200 {
         writer.write(WriteBatch { sync: false, ..batch([entries(group, 1..2, 1, 1000)]) }).unwrap();
@@ -625,8 +625,8 @@ fn defect_4_a_closed_file_that_lost_its_last_batch_is_refused() {
     let at = bytes.len() - 600;
     bytes[at] ^= 1;
     fs::write(&path, bytes).unwrap();
-    match error_of(dir.path()) {
-        StorageError::Damaged { path: named, .. } => assert_eq!(named, path),
+    match open_error(dir.path()) {
+        StorageError::Damaged { path: reported, .. } => assert_eq!(reported, path),
         error => panic!("{error}"),
     }
 }
@@ -634,23 +634,23 @@ fn defect_4_a_closed_file_that_lost_its_last_batch_is_refused() {
 #[test]
 fn defect_5_a_gap_is_refused_before_the_write_and_the_log_opens() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     write_small(&mut writer, 1..5);
-    let before = contents(dir.path());
+    let before = log_contents(dir.path());
     assert!(matches!(writer.write(batch([entries(1, 6..7, 1, 40)])), Err(StorageError::Gap { .. })));
-    assert!(before == contents(dir.path()));
+    assert!(before == log_contents(dir.path()));
     drop((writer, reader));
-    assert_eq!(last_of(&opened(dir.path()).2, 1), 4);
+    assert_eq!(last_index_of(&open_small(dir.path()).2, 1), 4);
 }
 
 #[test]
 fn defect_6_new_directory_entries_are_made_durable() {
-    let home = tempfile::tempdir().unwrap();
-    let dir = home.path().join("a").join("b");
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("a").join("b");
     directory::SYNCED.take();
-    opened(&dir);
+    open_small(&dir);
     let synced = directory::SYNCED.take();
-    for path in [home.path(), &home.path().join("a"), &dir] {
+    for path in [root.path(), &root.path().join("a"), &dir] {
         assert!(synced.iter().any(|synced| synced == path), "{} was not synced: {synced:?}", path.display());
     }
     // raft-engine creates the first files of the log late, so their directory is synced last.
@@ -661,9 +661,9 @@ fn defect_6_new_directory_entries_are_made_durable() {
 #[test]
 fn a_start_reads_from_the_disk_what_may_not_have_been_synced() {
     let dir = tempfile::tempdir().unwrap();
-    opened(dir.path());
+    open_small(dir.path());
     page_cache::DROPPED.take();
-    opened(dir.path());
+    open_small(dir.path());
     let newest = ["log/0000000000000001.raftlog", "log/0000000000000001.rewrite", "guard"];
     assert_eq!(page_cache::DROPPED.take(), newest.map(|file| dir.path().join(file)));
 }
@@ -672,7 +672,7 @@ fn a_start_reads_from_the_disk_what_may_not_have_been_synced() {
 fn defect_7_a_log_that_is_compacted_stays_small() {
     assert!(LogOptions::default().purge_threshold_bytes <= 256 << 20);
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     let node_records = vec![(b"identity".to_vec(), b"abc".to_vec())];
     let hard_state = Some(HardState { term: 1, vote: 1, commit: 0 });
     let first = GroupWrite { hard_state, ..entries(2, 1..4, 1, 40) };
@@ -686,18 +686,18 @@ fn defect_7_a_log_that_is_compacted_stays_small() {
             writer.write(WriteBatch { sync: false, ..batch([truncated(1, index - 300, 1)]) }).unwrap();
         }
         writer.maintain().unwrap();
-        largest = largest.max(writer.figures().bytes);
+        largest = largest.max(writer.stats().bytes);
     }
     assert!(largest < 640 << 10, "{largest} bytes");
     assert_eq!(reader.entries(1, 5_950, 6_001, u64::MAX).unwrap().len(), 51);
     assert_eq!(reader.entries(2, 1, 4, u64::MAX).unwrap().len(), 3);
     assert_eq!(reader.entries(2, 1, 4, u64::MAX).unwrap()[2].data, vec![3; 40]);
-    let copy = crashed(dir.path());
+    let copy = crash_copy(dir.path());
     drop((writer, reader));
     for dir in [copy.path(), dir.path()] {
         for _ in 0..2 {
-            let (_writer, reader, found) = opened(dir);
-            assert_eq!((found.groups[&1].truncated, last_of(&found, 1)), ((5_691, 1), 6_000));
+            let (_writer, reader, found) = open_small(dir);
+            assert_eq!((found.groups[&1].truncated, last_index_of(&found, 1)), ((5_691, 1), 6_000));
             assert_eq!(found.groups[&2].hard_state.vote, 1);
             assert_eq!(found.node_records[&b"identity".to_vec()], b"abc");
             let all = reader.entries(1, 5_692, 6_001, u64::MAX).unwrap();
@@ -710,9 +710,9 @@ fn defect_7_a_log_that_is_compacted_stays_small() {
 
 /// An idle group is never compacted. Its old entries must not prevent the deletion of log files.
 #[test]
-fn defect_7_a_group_that_rests_does_not_keep_the_log() {
+fn defect_7_a_resting_group_does_not_prevent_purges() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     writer.write(batch([entries(2, 1..41, 1, 40)])).unwrap();
     let mut largest = 0;
     for index in (1..6_000).step_by(10) {
@@ -724,14 +724,14 @@ fn defect_7_a_group_that_rests_does_not_keep_the_log() {
             writer.write(batch([entries(3, 1..101, 1, 40)])).unwrap();
         }
         writer.maintain().unwrap();
-        largest = largest.max(writer.figures().bytes);
+        largest = largest.max(writer.stats().bytes);
     }
     // The log may double before the entries of idle groups are written again.
     assert!(largest < 1 << 20, "{largest} bytes");
-    let copy = crashed(dir.path());
+    let copy = crash_copy(dir.path());
     drop((writer, reader));
     for dir in [copy.path(), dir.path()] {
-        let (_writer, reader, _) = opened(dir);
+        let (_writer, reader, _) = open_small(dir);
         for (group, last) in [(2, 40), (3, 100)] {
             let all = reader.entries(group, 1, last + 1, u64::MAX).unwrap();
             assert_eq!(all.len() as u64, last);
@@ -741,9 +741,9 @@ fn defect_7_a_group_that_rests_does_not_keep_the_log() {
 }
 
 #[test]
-fn defect_7_nor_does_a_large_group_that_cannot_be_compacted() {
+fn defect_7_a_large_group_that_cannot_be_compacted_does_not_prevent_purges() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, ..) = opened(dir.path());
+    let (mut writer, ..) = open_small(dir.path());
     writer.write(batch([entries(2, 1..41, 1, 2 << 10)])).unwrap();
     for index in 1..2_000 {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 1, 1, 4 << 10)]) }).unwrap();
@@ -752,15 +752,15 @@ fn defect_7_nor_does_a_large_group_that_cannot_be_compacted() {
         }
         writer.maintain().unwrap();
     }
-    let bytes = writer.figures().bytes;
+    let bytes = writer.stats().bytes;
     assert!(bytes < 4 << 20, "{bytes} bytes");
-    assert!(writer.figures().shortages > 0, "groups that can be compacted are");
+    assert!(writer.stats().compaction_requests > 0, "groups that can be compacted are");
 }
 
 #[test]
-fn entries_that_a_purge_brought_back_are_dropped_again() {
+fn compacted_entries_that_reappear_after_a_purge_are_dropped_again() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     let mut next = 1;
     let mut churn = |writer: &mut DiskWriter| {
         for _ in 0..200 {
@@ -775,30 +775,30 @@ fn entries_that_a_purge_brought_back_are_dropped_again() {
     writer.write(batch([truncated(2, 19, 1)])).unwrap();
     churn(&mut writer);
     drop((writer, reader));
-    let (writer, _reader, found) = opened(dir.path());
-    assert_eq!((found.groups[&2].truncated, last_of(&found, 2)), ((19, 1), 19));
+    let (writer, _reader, found) = open_small(dir.path());
+    assert_eq!((found.groups[&2].truncated, last_index_of(&found, 2)), ((19, 1), 19));
     assert_eq!(writer.store.peek(|engine| engine.first_index(2)), None);
 }
 
 #[test]
 fn a_log_that_is_not_compacted_is_never_rewritten() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     for index in (1..3_000).step_by(10) {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 10, 1, 400)]) }).unwrap();
         writer.maintain().unwrap();
     }
     let (_, last) = writer.store.files.span(FileQueue::Rewrite).unwrap();
     assert_eq!(last, 1);
-    assert!(writer.store.files.written(FileQueue::Rewrite, 1) < EMPTY_REWRITE_BYTES);
-    assert!(writer.figures().bytes > 1_200_000);
+    assert!(writer.store.files.written_bytes(FileQueue::Rewrite, 1) < EMPTY_REWRITE_BYTES);
+    assert!(writer.stats().bytes > 1_200_000);
     assert_eq!(reader.entries(1, 1, 3_001, u64::MAX).unwrap().len(), 3_000);
 }
 
 #[test]
 fn a_rewrite_queue_that_lost_its_end_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     writer.write(batch([entries(2, 1..20, 1, 40)])).unwrap();
     for index in (1..3_000).step_by(10) {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 10, 1, 400)]) }).unwrap();
@@ -807,13 +807,13 @@ fn a_rewrite_queue_that_lost_its_end_is_refused() {
     }
     drop((writer, reader));
     let path = dir.path().join("log").join(file_name(FileQueue::Rewrite, 1));
-    let whole = fs::read(&path).unwrap();
-    assert!(whole.len() > 800, "{} bytes", whole.len());
-    for length in [0, 40, 100, whole.len() / 2, whole.len() - 1] {
-        let copy = crashed(dir.path());
+    let intact = fs::read(&path).unwrap();
+    assert!(intact.len() > 800, "{} bytes", intact.len());
+    for length in [0, 40, 100, intact.len() / 2, intact.len() - 1] {
+        let copy = crash_copy(dir.path());
         let path = copy.path().join("log").join(file_name(FileQueue::Rewrite, 1));
-        fs::write(path, &whole[..length]).unwrap();
-        assert!(matches!(error_of(copy.path()), StorageError::Damaged { .. }), "{length}");
+        fs::write(path, &intact[..length]).unwrap();
+        assert!(matches!(open_error(copy.path()), StorageError::Damaged { .. }), "{length}");
     }
 }
 
@@ -821,7 +821,7 @@ fn a_rewrite_queue_that_lost_its_end_is_refused() {
 fn defect_8_one_thread_reads_two_logs_of_the_same_shape() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let logs = [0, 1].map(|term| {
-        let (mut writer, reader, _) = opened(dirs[term as usize].path());
+        let (mut writer, reader, _) = open_small(dirs[term as usize].path());
         for index in 1..10 {
             let entry = Entry { index, term: 1 + term, data: vec![term as u8; 20], ..Default::default() };
             let write = GroupWrite { group: 1, entries: vec![entry], ..Default::default() };
@@ -837,19 +837,19 @@ fn defect_8_one_thread_reads_two_logs_of_the_same_shape() {
 }
 
 #[test]
-fn defect_8_a_thread_forgets_what_stood_behind_a_cut() {
-    let (dir, _) = guarded(3, 1);
-    let copy = crashed(dir.path());
-    let path = newest(copy.path());
-    let whole = fs::read(&path).unwrap();
-    let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+fn defect_8_a_thread_reads_no_cached_block_after_the_log_was_cut() {
+    let (dir, _) = crashed_log(3, 1);
+    let copy = crash_copy(dir.path());
+    let path = newest_log_file(copy.path());
+    let intact = fs::read(&path).unwrap();
+    let end = intact.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     {
-        let (_writer, reader, _) = opened(dir.path());
+        let (_writer, reader, _) = open_small(dir.path());
         assert_eq!(reader.entries(1, 4, 5, u64::MAX).unwrap()[0].term, 1);
     }
-    fs::write(&path, &whole[..end - 1]).unwrap();
-    let (mut writer, reader, found) = opened(copy.path());
-    assert_eq!(last_of(&found, 1), 3);
+    fs::write(&path, &intact[..end - 1]).unwrap();
+    let (mut writer, reader, found) = open_small(copy.path());
+    assert_eq!(last_index_of(&found, 1), 3);
     writer.write(batch([entries(1, 4..5, 2, 40)])).unwrap();
     assert_eq!(reader.entries(1, 4, 5, u64::MAX).unwrap()[0].term, 2);
 }
@@ -858,12 +858,12 @@ fn defect_8_a_thread_forgets_what_stood_behind_a_cut() {
 fn defect_8_a_probe_can_share_a_block_with_entries() {
     let stored = StoredEntry::new(Entry { index: 1, data: vec![9; 20], ..Default::default() });
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-    let logs = [0, 1].map(|place| {
-        let (writer, ..) = opened(dirs[place].path());
-        // As after a purge that rewrites the probe. It is at the block's begin in one log, and at its end in the other.
+    let logs = [0, 1].map(|probe_position| {
+        let (writer, ..) = open_small(dirs[probe_position].path());
+        // As after a purge that rewrites the probe. It is first in the block in one log, and last in the other.
         let mut batch = LogBatch::default();
         for at in 0..2 {
-            match at == place {
+            match at == probe_position {
                 true => block_cache::add_probe(&mut batch, block_cache::GROUPS[0]).unwrap(),
                 false => batch.add_entries::<Entries>(7, std::slice::from_ref(&stored)).unwrap(),
             }
@@ -880,20 +880,20 @@ fn defect_8_a_probe_can_share_a_block_with_entries() {
 #[test]
 fn a_crash_after_any_batch_leaves_that_batch() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, _reader, _) = opened(dir.path());
+    let (mut writer, _reader, _) = open_small(dir.path());
     let mut copies = Vec::new();
     for index in 1..30 {
         writer.write(batch([entries(1, index..index + 1, index / 5, 900)])).unwrap();
         if index % 7 == 0 {
             writer.maintain().unwrap();
         }
-        copies.push((index, crashed(dir.path())));
+        copies.push((index, crash_copy(dir.path())));
     }
     for (index, copy) in copies {
         // Twice, because the first opening repairs the log.
         for _ in 0..2 {
-            let (_writer, reader, found) = opened(copy.path());
-            assert_eq!(last_of(&found, 1), index);
+            let (_writer, reader, found) = open_small(copy.path());
+            assert_eq!(last_index_of(&found, 1), index);
             assert_eq!(reader.entries(1, 1, index + 1, u64::MAX).unwrap().len() as u64, index);
         }
     }
@@ -902,7 +902,7 @@ fn a_crash_after_any_batch_leaves_that_batch() {
 #[test]
 fn a_reader_in_another_thread_follows_the_writer() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut writer, reader, _) = opened(dir.path());
+    let (mut writer, reader, _) = open_small(dir.path());
     let (send, receive) = std::sync::mpsc::channel::<u64>();
     let reads = std::thread::spawn(move || {
         let mut count = 0;
@@ -939,7 +939,7 @@ enum Step {
     Crash,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (1..4u64, 0..4u64, 1..40u64, 0..2u64, prop_oneof![Just(20usize), Just(600)], any::<bool>())
             .prop_map(|(group, back, count, term, bytes, sync)| Step::Append { group, back, count, term, bytes, sync }),
@@ -953,13 +953,13 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// A truncation with the record of a snapshot (rule D1).
-fn named(write: GroupWrite) -> GroupWrite {
+fn with_snapshot_record(write: GroupWrite) -> GroupWrite {
     let record = format!("{:?}", write.truncated).into_bytes();
     GroupWrite { records: vec![(b"snapshot".to_vec(), record)], ..write }
 }
 
 /// The batch that a step writes to a log in this state.
-fn write_of(step: &Step, groups: &BTreeMap<GroupId, GroupState>) -> Option<WriteBatch> {
+fn batch_for(step: &Step, groups: &BTreeMap<GroupId, GroupState>) -> Option<WriteBatch> {
     let state = |group: &u64| groups.get(group).cloned().unwrap_or_default();
     match step {
         Step::Append { group, back, count, term, bytes, sync } => {
@@ -971,7 +971,7 @@ fn write_of(step: &Step, groups: &BTreeMap<GroupId, GroupState>) -> Option<Write
         Step::Compact { group, keep } => {
             let state = state(group);
             let index = state.last_index.saturating_sub(*keep).max(state.truncated.0);
-            Some(batch([named(truncated(*group, index, state.term(index)?))]))
+            Some(batch([with_snapshot_record(truncated(*group, index, state.term(index)?))]))
         }
         Step::Snapshot { group, ahead } => {
             let state = state(group);
@@ -979,7 +979,7 @@ fn write_of(step: &Step, groups: &BTreeMap<GroupId, GroupState>) -> Option<Write
             // After the log's end, or in its middle with another term.
             let index = (state.last_index + ahead + 1).saturating_sub(10).max(state.truncated.0 + 1);
             let hard_state = Some(HardState { term, vote: 2, commit: index });
-            Some(batch([GroupWrite { hard_state, ..named(truncated(*group, index, term)) }]))
+            Some(batch([GroupWrite { hard_state, ..with_snapshot_record(truncated(*group, index, term)) }]))
         }
         Step::HardState { group, term } => {
             let hard_state = Some(HardState { term: *term, vote: 1, commit: 0 });
@@ -993,18 +993,18 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..Default::default() })]
 
     #[test]
-    fn whatever_happens_the_disk_equals_its_memory_twin(steps in proptest::collection::vec(step(), 1..120)) {
+    fn the_disk_log_equals_the_memory_log_after_any_steps(steps in proptest::collection::vec(any_step(), 1..120)) {
         let options = LogOptions { file_bytes: 8 << 10, purge_threshold_bytes: 32 << 10, ..SMALL };
         let mut dir = tempfile::tempdir().unwrap();
-        let mut twin = memory::open();
+        let mut memory_log = memory::open();
         let mut model: BTreeMap<GroupId, GroupState> = BTreeMap::new();
         let (mut writer, mut reader, _) = open_with(dir.path(), options).unwrap();
         for step in &steps {
-            if let Some(batch) = write_of(step, &model) {
+            if let Some(batch) = batch_for(step, &model) {
                 for write in &batch.groups {
                     model.entry(write.group).or_default().apply(write).unwrap();
                 }
-                twin.writer.write(batch.clone()).unwrap();
+                memory_log.writer.write(batch.clone()).unwrap();
                 writer.write(batch).unwrap();
             }
             match step {
@@ -1013,15 +1013,15 @@ proptest! {
                 }
                 Step::Reopen | Step::Crash => {
                     if matches!(step, Step::Crash) {
-                        let copy = crashed(dir.path());
+                        let copy = crash_copy(dir.path());
                         drop((writer, reader));
                         dir = copy;
                     } else {
                         drop((writer, reader));
                     }
-                    let (again, also, found) = open_with(dir.path(), options).unwrap();
+                    let (new_writer, new_reader, found) = open_with(dir.path(), options).unwrap();
                     prop_assert_eq!(&found.groups, &model);
-                    (writer, reader) = (again, also);
+                    (writer, reader) = (new_writer, new_reader);
                 }
                 _ => {}
             }
@@ -1030,16 +1030,16 @@ proptest! {
             let range = (state.truncated.0 + 1, state.last_index + 1);
             prop_assert_eq!(
                 reader.entries(*group, range.0, range.1, u64::MAX).unwrap(),
-                twin.reader.entries(*group, range.0, range.1, u64::MAX).unwrap()
+                memory_log.reader.entries(*group, range.0, range.1, u64::MAX).unwrap()
             );
         }
     }
 }
 
-/// `cargo test --release --no-default-features storage -- --ignored --nocapture figures`
+/// `cargo test --release --no-default-features storage -- --ignored --nocapture measure`
 #[test]
 #[ignore = "a measurement"]
-fn figures_of_reading_writing_and_opening() {
+fn measure_reading_writing_and_opening() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, reader, _) = open_with(dir.path(), LogOptions::default()).unwrap();
     let start = std::time::Instant::now();
@@ -1069,11 +1069,11 @@ fn figures_of_reading_writing_and_opening() {
     for first in (107_097..1_000_000).step_by(256) {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, first..first + 256, 1, 64)]) }).unwrap();
     }
-    println!("{:?}", writer.figures());
+    println!("{:?}", writer.stats());
     drop((writer, reader));
     let start = std::time::Instant::now();
     let (_writer, _reader, found) = open_with(dir.path(), LogOptions::default()).unwrap();
-    println!("open a log of {} entries: {:?}", last_of(&found, 1), start.elapsed());
+    println!("open a log of {} entries: {:?}", last_index_of(&found, 1), start.elapsed());
     let status = fs::read_to_string("/proc/self/status").unwrap();
     println!("{}", status.lines().find(|line| line.starts_with("VmRSS")).unwrap());
 }

@@ -7,8 +7,8 @@
 //! (rule D3).
 //!
 //! The file has a header, and then the batches. A batch has its length and compression (7 + 1 bytes) and the offset of
-//! its items (8 bytes), both big-endian; then the entries with their CRC-32, if there are any; then the items with
-//! theirs.
+//! its items (8 bytes), both big-endian; then the entries with their CRC-32, if there are any; then the items
+//! (raft-engine's index of the entries, its commands and its key-value pairs) with their CRC-32.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -17,40 +17,40 @@ use std::path::Path;
 const HEADER_LEN: u64 = 16;
 const CHECKSUM_LEN: u64 = 4;
 
-/// The offset of the first batch whose entries do not match their checksum. `first` is the offset of the file's first
-/// batch.
-pub(super) fn first_torn(path: &Path, first: u64) -> io::Result<Option<u64>> {
+/// The offset of the first batch whose entries do not match their checksum. The file's first batch is at
+/// `first_offset`.
+pub(super) fn find_first_torn(path: &Path, first_offset: u64) -> io::Result<Option<u64>> {
     let file = File::open(path)?;
     let file_len = file.metadata()?.len();
-    first_torn_of(file, file_len, first)
+    find_first_torn_in(file, file_len, first_offset)
 }
 
-/// As [`first_torn`], for any reader.
-pub(super) fn first_torn_of(file: impl Read + Seek, file_len: u64, first: u64) -> io::Result<Option<u64>> {
+/// As [`find_first_torn`], for any reader.
+pub(super) fn find_first_torn_in(file: impl Read + Seek, file_len: u64, first_offset: u64) -> io::Result<Option<u64>> {
     let mut reader = BufReader::with_capacity(1 << 16, file);
-    let mut at = first;
-    reader.seek(SeekFrom::Start(at))?;
-    while at.saturating_add(HEADER_LEN) <= file_len {
-        let (mut length, mut items) = ([0; 8], [0; 8]);
+    let mut offset = first_offset;
+    reader.seek(SeekFrom::Start(offset))?;
+    while offset.saturating_add(HEADER_LEN) <= file_len {
+        let (mut length, mut items_offset) = ([0; 8], [0; 8]);
         reader.read_exact(&mut length)?;
-        reader.read_exact(&mut items)?;
-        let (length, items) = (u64::from_be_bytes(length) >> 8, u64::from_be_bytes(items));
+        reader.read_exact(&mut items_offset)?;
+        let (length, items_offset) = (u64::from_be_bytes(length) >> 8, u64::from_be_bytes(items_offset));
         // Zeros or a torn header: raft-engine ends the log here.
-        if items < HEADER_LEN || items > length || length > file_len - at {
+        if items_offset < HEADER_LEN || items_offset > length || length > file_len - offset {
             break;
         }
-        let entries = items - HEADER_LEN;
-        if entries > 0 && !is_whole(&mut reader, entries)? {
-            return Ok(Some(at));
+        let entries_bytes = items_offset - HEADER_LEN;
+        if entries_bytes > 0 && !has_valid_checksum(&mut reader, entries_bytes)? {
+            return Ok(Some(offset));
         }
-        at += length;
-        reader.seek_relative(i64::try_from(length - items).map_err(io::Error::other)?)?;
+        offset += length;
+        reader.seek_relative(i64::try_from(length - items_offset).map_err(io::Error::other)?)?;
     }
     Ok(None)
 }
 
 /// Reads a block of `bytes` that ends with its checksum. Returns whether it matches.
-fn is_whole(reader: &mut impl Read, bytes: u64) -> io::Result<bool> {
+fn has_valid_checksum(reader: &mut impl Read, bytes: u64) -> io::Result<bool> {
     let Some(mut left) = bytes.checked_sub(CHECKSUM_LEN) else { return Ok(false) };
     let mut hasher = crc32fast::Hasher::new();
     let mut buffer = [0; 1 << 13];

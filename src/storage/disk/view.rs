@@ -1,4 +1,4 @@
-//! Reads a data directory without changing it: no bytes, no timestamps of files, and no lock that could stop a node.
+//! Reads a data directory without changing its bytes or timestamps, and without holding a lock that could stop a node.
 //!
 //! The checks are those of [`open`](super::open), in the same order and with the same errors. If one of them would
 //! refuse the directory, the view records the damage, and continues with what can be read.
@@ -15,7 +15,7 @@ use super::directory::{self, file_name, FileQueue, Listing};
 use super::files::LogFiles;
 use super::guard::{Guard, GuardFile};
 use super::reader::DiskReader;
-use super::store::Store;
+use super::store::LogStore;
 use super::{
     check_files, check_tail, cut_torn_batches, open_engine, page_cache, read_records, read_sequence, LogOptions,
 };
@@ -87,7 +87,7 @@ impl Fingerprint {
 }
 
 /// Reads a data directory. If a running node has it open, the view shows a recent moment, but is valid only if
-/// [`DirectoryView::still_holds`] returns true after the view was used. Otherwise files were created or deleted
+/// [`DirectoryView::is_still_valid`] returns true after the view was used. Otherwise files were created or deleted
 /// meanwhile.
 ///
 /// # Errors
@@ -98,7 +98,7 @@ pub fn view(dir: &Path) -> Result<DirectoryView, StorageError> {
 }
 
 /// As [`view`], for a node that is about to start there. Reading the log needs a temporary directory. If the system's
-/// one is not writable, as in a read-only container, the temporary directory is created in `dir`.
+/// temporary directory is not writable, as in a read-only container, one is created in `dir`.
 ///
 /// # Errors
 ///
@@ -107,19 +107,19 @@ pub fn view_before_start(dir: &Path) -> Result<DirectoryView, StorageError> {
     view_in(dir, Some(dir))
 }
 
-fn view_in(dir: &Path, also_temporary: Option<&Path>) -> Result<DirectoryView, StorageError> {
+fn view_in(dir: &Path, fallback_temp_dir: Option<&Path>) -> Result<DirectoryView, StorageError> {
     check_is_data_directory(dir)?;
     let fingerprint = Fingerprint::read(dir)?;
     let is_locked = fingerprint.is_locked;
     let mut view = DirectoryView { is_locked, format: None, guard: None, log: None, damage: Vec::new(), fingerprint };
-    view.read(dir, also_temporary)?;
+    view.read(dir, fallback_temp_dir)?;
     Ok(view)
 }
 
 fn check_is_data_directory(dir: &Path) -> Result<(), StorageError> {
-    let not_one = || StorageError::NotADataDirectory { path: dir.to_path_buf() };
+    let not_a_data_directory = || StorageError::NotADataDirectory { path: dir.to_path_buf() };
     let entries = fs::read_dir(dir).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => not_one(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => not_a_data_directory(),
         _ => StorageError::io(dir, "list", error),
     })?;
     for entry in entries {
@@ -128,30 +128,30 @@ fn check_is_data_directory(dir: &Path) -> Result<(), StorageError> {
             return Ok(());
         }
     }
-    Err(not_one())
+    Err(not_a_data_directory())
 }
 
 impl DirectoryView {
-    /// Whether the view still shows one moment: no files were created or deleted since it was taken.
+    /// Whether the view is still consistent: no files were created or deleted since it was taken.
     ///
     /// # Errors
     ///
     /// As [`view`].
-    pub fn still_holds(&self, dir: &Path) -> Result<bool, StorageError> {
+    pub fn is_still_valid(&self, dir: &Path) -> Result<bool, StorageError> {
         Ok(Fingerprint::read(dir)? == self.fingerprint)
     }
 
-    fn read(&mut self, dir: &Path, also_temporary: Option<&Path>) -> Result<(), StorageError> {
+    fn read(&mut self, dir: &Path, fallback_temp_dir: Option<&Path>) -> Result<(), StorageError> {
         let (log, listing) = (dir.join("log"), self.fingerprint.listing.clone());
         if !self.is_locked {
-            page_cache::unsynced_files(dir, &listing).iter().for_each(|file| page_cache::drop_written(file));
+            page_cache::unsynced_files(dir, &listing).iter().for_each(|file| page_cache::drop_clean_pages(file));
         }
         let format = directory::read_format(&dir.join("FORMAT"));
-        let format = self.note(format)?;
+        let format = self.record_damage(format)?;
         let has_format = format != Some(None);
         self.format = format.flatten();
         let guard = GuardFile::read(&dir.join("guard"));
-        let guard = self.note(guard)?;
+        let guard = self.record_damage(guard)?;
         if guard == Some(None) && (has_format || !listing.is_empty()) {
             self.damage.push(StorageError::MissingGuard { path: dir.join("guard") });
         }
@@ -161,37 +161,37 @@ impl DirectoryView {
         if !has_format && !listing.is_empty() {
             self.damage.push(StorageError::damaged(dir.join("FORMAT"), "it is missing beside a log"));
         }
-        let known = guard.unwrap_or_else(|| permissive_guard(&listing));
+        let effective_guard = guard.unwrap_or_else(|| permissive_guard(&listing));
         // raft-engine must not open files if one is missing or has an invalid header.
-        if self.note(check_files(&log, &listing, known))?.is_none() || listing.append.is_empty() {
+        if self.record_damage(check_files(&log, &listing, effective_guard))?.is_none() || listing.append.is_empty() {
             return Ok(());
         }
-        let store = read_store(&log, &listing, known, also_temporary);
-        let Some(store) = self.note(store)? else { return Ok(()) };
-        let tail = check_tail(&store, &listing, known);
-        let sequence = match self.note(tail)? {
+        let store = open_read_only(&log, &listing, effective_guard, fallback_temp_dir);
+        let Some(store) = self.record_damage(store)? else { return Ok(()) };
+        let tail = check_tail(&store, &listing, effective_guard);
+        let sequence = match self.record_damage(tail)? {
             Some(sequence) => Some(sequence),
-            // Acknowledged data is missing. The rest is shown.
-            None => self.note(read_sequence(&store))?,
+            // Acknowledged data is missing. The view shows the data that remains.
+            None => self.record_damage(read_sequence(&store))?,
         };
-        let found = read_records(&store, sequence.unwrap_or(0));
-        let Some(found) = self.note(found)? else { return Ok(()) };
-        let bounds = found.groups.iter().map(|(group, state)| (*group, (state.truncated.0, state.last_index)));
+        let recovered = read_records(&store, sequence.unwrap_or(0));
+        let Some(recovered) = self.record_damage(recovered)? else { return Ok(()) };
+        let bounds = recovered.groups.iter().map(|(group, state)| (*group, (state.truncated.0, state.last_index)));
         *store.bounds.write() = bounds.collect();
         let bytes = store.files.bytes();
         self.log = Some(LogContents {
             files: (listing.append.len() + listing.rewrite.len()) as u64,
             bytes,
-            sequence: found.sequence,
-            groups: found.groups,
-            node_records: found.node_records,
+            sequence: recovered.sequence,
+            groups: recovered.groups,
+            node_records: recovered.node_records,
             reader: Arc::new(DiskReader(Arc::new(store))),
         });
         Ok(())
     }
 
     /// Adds an error that means damage to `damage`, and returns `Ok(None)` for it. Any other error is returned.
-    fn note<T>(&mut self, result: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
+    fn record_damage<T>(&mut self, result: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(error) if error.is_damage() => {
@@ -205,24 +205,24 @@ impl DirectoryView {
 
 /// A substitute for a guard that is missing or cannot be read. It accepts the files that exist.
 fn permissive_guard(listing: &Listing) -> Guard {
-    let first = |queue| listing.of(queue).first().copied().unwrap_or(1);
+    let first = |queue| listing.files_of(queue).first().copied().unwrap_or(1);
     Guard { append_first: first(FileQueue::Append), rewrite_first: first(FileQueue::Rewrite), ..Guard::default() }
 }
 
 /// Opens the log read-only, as [`open_with`](super::open_with) does before it changes anything.
-fn read_store(
+fn open_read_only(
     log: &Path,
     listing: &Listing,
-    known: Guard,
-    also_temporary: Option<&Path>,
-) -> Result<Store, StorageError> {
-    let files = LogFiles::read_only(log, known);
+    effective_guard: Guard,
+    fallback_temp_dir: Option<&Path>,
+) -> Result<LogStore, StorageError> {
+    let files = LogFiles::read_only(log, effective_guard);
     cut_torn_batches(log, listing, &files)?;
     // The directory is needed until raft-engine has opened the files.
     let dir = TemporaryDir::new(&std::env::temp_dir(), listing);
-    let dir = dir.or_else(|error| also_temporary.map_or(Err(error), |parent| TemporaryDir::new(parent, listing)))?;
+    let dir = dir.or_else(|error| fallback_temp_dir.map_or(Err(error), |parent| TemporaryDir::new(parent, listing)))?;
     let engine = open_engine(&dir.0, log, &files, LogOptions::default())?;
-    Ok(Store::new(engine, None, files, log))
+    Ok(LogStore::new(engine, None, files, log))
 }
 
 /// A temporary directory in which raft-engine opens a log read-only.
@@ -235,11 +235,12 @@ struct TemporaryDir(PathBuf);
 impl TemporaryDir {
     /// Creates the directory in `parent`, with an empty file for each one in `listing`.
     fn new(parent: &Path, listing: &Listing) -> Result<Self, StorageError> {
-        let random = getrandom::u64().map_err(|error| failed(parent)(io::Error::other(error.to_string())))?;
+        let random =
+            getrandom::u64().map_err(|error| temporary_dir_error(parent)(io::Error::other(error.to_string())))?;
         let path = parent.join(format!("aioraft-{random:016x}"));
-        DirBuilder::new().mode(0o700).create(&path).map_err(failed(&path))?;
+        DirBuilder::new().mode(0o700).create(&path).map_err(temporary_dir_error(&path))?;
         let dir = Self(path);
-        dir.fill(listing).map_err(failed(&dir.0))?;
+        dir.fill(listing).map_err(temporary_dir_error(&dir.0))?;
         Ok(dir)
     }
 
@@ -250,7 +251,7 @@ impl TemporaryDir {
     }
 }
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> StorageError + '_ {
+fn temporary_dir_error(path: &Path) -> impl FnOnce(io::Error) -> StorageError + '_ {
     move |source| StorageError::TemporaryDir { path: path.to_path_buf(), source }
 }
 

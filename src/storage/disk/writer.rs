@@ -11,22 +11,22 @@ use super::directory::{self, FileQueue};
 use super::files::LogFiles;
 use super::guard_timer::GuardTimer;
 use super::purge::PurgePlan;
-use super::space::Space;
-use super::store::Store;
-use super::stored::{Entries, StoredEntry};
+use super::space::DiskSpace;
+use super::store::LogStore;
+use super::stored_entry::{Entries, StoredEntry};
 use super::{block_cache, records, LogOptions, Recovered, NODE_GROUP, SEQUENCE_GROUP};
 use crate::ids::{GroupId, FIRST_GROUP};
-use crate::storage::{check_group, GroupState, GroupWrite, LogFigures, LogWriter, StorageError, WriteBatch};
+use crate::storage::{check_group, GroupState, GroupWrite, LogStats, LogWriter, StorageError, WriteBatch};
 
-/// Divisors that limit how much one [`DiskWriter::renew`] writes: 1/64 of the purge threshold, or 1/16 of the log if
-/// the log is over twice the threshold.
-const RENEWED_PART: u64 = 64;
-const RENEWED_PART_MAX: u64 = 16;
-const RENEWED_BYTES_MAX: u64 = 256 << 20;
+/// Limits on how much one [`DiskWriter::reappend`] writes: 1/64 of the purge threshold, or 1/16 of the log (at most
+/// 256 MiB) if the log is over twice the threshold.
+const REAPPEND_DIVISOR: u64 = 64;
+const REAPPEND_DIVISOR_LARGE_LOG: u64 = 16;
+const REAPPEND_BYTES_MAX: u64 = 256 << 20;
 
 /// The log's writer, with the state of all groups and records after the last write.
 pub(super) struct DiskWriter {
-    pub store: Arc<Store>,
+    pub store: Arc<LogStore>,
     groups: BTreeMap<GroupId, GroupState>,
     node_records: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Sequence number of the last batch.
@@ -35,34 +35,34 @@ pub(super) struct DiskWriter {
     synced: u64,
     options: LogOptions,
     purge: PurgePlan,
-    /// Groups that `renew` found too large: the index before their first entry, and the limit in bytes at that time.
-    /// `renew` tries again when one of the two has changed.
-    large: BTreeMap<GroupId, (u64, usize)>,
+    /// Groups that were too large for `reappend`: the index before their first entry, and the byte limit at that time.
+    /// `reappend` tries again when one of the two has changed.
+    oversized_groups: BTreeMap<GroupId, (u64, usize)>,
     guard_timer: GuardTimer,
-    space: Space,
-    figures: LogFigures,
+    space: DiskSpace,
+    figures: LogStats,
     /// The first error. The state of the files is unknown after it, so nothing more is written.
-    stopped: Option<String>,
-    abandoned: bool,
+    failure: Option<String>,
+    is_abandoned: bool,
 }
 
 impl DiskWriter {
     /// A writer that continues a recovered log.
-    pub fn new(store: Arc<Store>, found: &Recovered, options: LogOptions, purge: PurgePlan) -> Self {
+    pub fn new(store: Arc<LogStore>, recovered: &Recovered, options: LogOptions, purge: PurgePlan) -> Self {
         Self {
             store,
-            groups: found.groups.clone(),
-            node_records: found.node_records.clone(),
-            sequence: found.sequence,
+            groups: recovered.groups.clone(),
+            node_records: recovered.node_records.clone(),
+            sequence: recovered.sequence,
             synced: 0,
             options,
             purge,
-            large: BTreeMap::new(),
-            guard_timer: GuardTimer { updated: Instant::now(), took: Duration::ZERO },
-            space: Space { must_check: true, ..Space::default() },
-            figures: LogFigures { found_batch: found.sequence, ..LogFigures::default() },
-            stopped: None,
-            abandoned: false,
+            oversized_groups: BTreeMap::new(),
+            guard_timer: GuardTimer { updated_at: Instant::now(), last_duration: Duration::ZERO },
+            space: DiskSpace { must_check: true, ..DiskSpace::default() },
+            figures: LogStats { found_batch: recovered.sequence, ..LogStats::default() },
+            failure: None,
+            is_abandoned: false,
         }
     }
 
@@ -73,7 +73,7 @@ impl DiskWriter {
     pub fn start(&mut self) -> Result<(), StorageError> {
         let mut batch = LogBatch::default();
         for (group, state) in &self.groups {
-            // If a purge has dropped the command that compacted entries, they come back when the log is opened.
+            // Compacted entries reappear at opening if a purge has deleted their `Compact` command, so repeat it.
             batch.add_command(*group, Command::Compact { index: state.truncated.0.saturating_add(1) });
         }
         self.write_probes(batch)?;
@@ -87,7 +87,7 @@ impl DiskWriter {
             check_group(write.group)?;
         }
         if batch.groups.iter().any(|write| write.group != FIRST_GROUP) {
-            self.raise_format()?;
+            self.upgrade_format()?;
         }
         let mut log = LogBatch::default();
         let touched: Vec<GroupId> = batch.groups.iter().map(|write| write.group).collect();
@@ -106,12 +106,12 @@ impl DiskWriter {
         Ok(())
     }
 
-    /// Makes builds that know only the first group refuse the directory.
-    fn raise_format(&self) -> Result<(), StorageError> {
+    /// Raises the directory's format version, so that builds without support for several groups refuse the directory.
+    fn upgrade_format(&self) -> Result<(), StorageError> {
         if self.groups.keys().any(|group| *group != FIRST_GROUP) {
             return Ok(());
         }
-        let Some(dir) = self.store.log.parent() else { return Ok(()) };
+        let Some(dir) = self.store.log_dir.parent() else { return Ok(()) };
         directory::write_format(&dir.join("FORMAT"), directory::FORMAT_OF_GROUPS)
     }
 
@@ -119,48 +119,48 @@ impl DiskWriter {
         let group = write.group;
         if write.is_removed {
             self.groups.remove(&group);
-            self.large.remove(&group);
+            self.oversized_groups.remove(&group);
             log.add_command(group, Command::Clean);
             return Ok(());
         }
         let is_new = !self.groups.contains_key(&group);
         let state = self.groups.entry(group).or_default();
         let change = state.apply(&write)?;
-        self.space.is_compacted |= change.compact_below.is_some();
-        if change.reset {
+        self.space.was_compacted |= change.compact_below.is_some();
+        if change.is_reset {
             // `Compact` would keep conflicting entries after the snapshot. `Clean` also removes the group's records,
             // with the vote: all are written again below.
             log.add_command(group, Command::Clean);
         }
-        if change.reset || is_new {
-            for (key, value) in records::write_group(group, state) {
+        if change.is_reset || is_new {
+            for (key, value) in records::encode_group(group, state) {
                 put(log, group, key, value)?;
             }
         } else {
             if let Some(index) = change.compact_below {
                 log.add_command(group, Command::Compact { index });
             }
-            if change.bounds {
-                put(log, group, records::BOUNDS.to_vec(), records::bounds(group, state))?;
+            if change.bounds_changed {
+                put(log, group, records::BOUNDS.to_vec(), records::encode_bounds(group, state))?;
             }
-            if change.terms {
-                put(log, group, records::TERMS.to_vec(), records::terms(group, state))?;
+            if change.terms_changed {
+                put(log, group, records::TERMS.to_vec(), records::encode_terms(group, state))?;
             }
-            if write.hard_state.is_some() || change.last_change {
-                put(log, group, records::HARD_STATE.to_vec(), records::hard_state(group, state))?;
+            if write.hard_state.is_some() || change.last_conf_change_changed {
+                put(log, group, records::HARD_STATE.to_vec(), records::encode_hard_state(group, state))?;
             }
             for (key, value) in &write.records {
                 put(log, group, records::record_key(key), records::seal(group, value))?;
             }
         }
         let entries: Vec<_> = write.entries.into_iter().map(StoredEntry::new).collect();
-        log.add_entries::<Entries>(group, &entries).map_err(|error| refused(&error))
+        log.add_entries::<Entries>(group, &entries).map_err(|error| too_large_error(&error))
     }
 
     /// Adds the sequence number to a batch, and writes it.
     fn commit(&mut self, mut log: LogBatch, sync: bool) -> Result<(), StorageError> {
         self.sequence = self.sequence.saturating_add(1);
-        let sequence = records::number(SEQUENCE_GROUP, self.sequence);
+        let sequence = records::encode_number(SEQUENCE_GROUP, self.sequence);
         put(&mut log, SEQUENCE_GROUP, records::SEQUENCE.to_vec(), sequence)?;
         let files = &self.store.files;
         let before = files.span(FileQueue::Append).map_or(0, |(_, last)| last);
@@ -178,7 +178,7 @@ impl DiskWriter {
         }
         let after = files.span(FileQueue::Append).map_or(0, |(_, last)| last);
         self.space.must_check |= before < after;
-        self.purge.close(before..after, &self.groups);
+        self.purge.record_closed_files(before..after, &self.groups);
         Ok(())
     }
 
@@ -186,10 +186,10 @@ impl DiskWriter {
     /// both batches.
     fn write_probes(&mut self, mut first: LogBatch) -> Result<(), StorageError> {
         let [one, other] = block_cache::GROUPS;
-        block_cache::add_probe(&mut first, one).map_err(|error| refused(&error))?;
+        block_cache::add_probe(&mut first, one).map_err(|error| too_large_error(&error))?;
         self.commit(first, false)?;
         let mut second = LogBatch::default();
-        block_cache::add_probe(&mut second, other).map_err(|error| refused(&error))?;
+        block_cache::add_probe(&mut second, other).map_err(|error| too_large_error(&error))?;
         self.commit(second, true)
     }
 
@@ -207,9 +207,9 @@ impl DiskWriter {
     fn purge_if_due(&mut self) -> Result<(), StorageError> {
         let Some((first, last)) = self.store.files.span(FileQueue::Append) else { return Ok(()) };
         let bytes = self.store.files.bytes_of(FileQueue::Append);
-        match self.purge.obstacles((first, last), bytes, self.space.is_low, &self.groups) {
+        match self.purge.blocking_groups((first, last), bytes, self.space.is_low, &self.groups) {
             None => return Ok(()),
-            Some(obstacles) if !obstacles.is_empty() => return self.renew(&obstacles, bytes),
+            Some(obstacles) if !obstacles.is_empty() => return self.reappend(&obstacles, bytes),
             Some(_) => {}
         }
         // A record that was written long ago would keep its file from being deleted. So all records are written again
@@ -217,7 +217,7 @@ impl DiskWriter {
         // share a block.
         let mut batch = LogBatch::default();
         for (group, state) in &self.groups {
-            for (key, value) in records::write_group(*group, state) {
+            for (key, value) in records::encode_group(*group, state) {
                 put(&mut batch, *group, key, value)?;
             }
         }
@@ -227,7 +227,7 @@ impl DiskWriter {
         self.write_probes(batch)?;
         self.store.purge()?;
         if let Some(span) = self.store.files.span(FileQueue::Append) {
-            self.purge.done(span, self.store.files.bytes_of(FileQueue::Append));
+            self.purge.record_purge(span, self.store.files.bytes_of(FileQueue::Append));
         }
         (self.space.must_check, self.space.needs_purge) = (true, false);
         Ok(())
@@ -238,46 +238,46 @@ impl DiskWriter {
     ///
     /// Does nothing until the log has doubled since the last purge, unless disk space is low: if most of the log is
     /// needed, there is little to gain. If a group is too large for one call and the log is over twice the purge
-    /// threshold, this increases [`LogFigures::shortages`], so that the node compacts the group.
-    fn renew(&mut self, groups: &[GroupId], log_bytes: u64) -> Result<(), StorageError> {
-        let is_low = self.space.is_low;
-        if !is_low && log_bytes < self.purge.left_bytes.saturating_mul(2) {
+    /// threshold, this increases [`LogStats::compaction_requests`], so that the node compacts the group.
+    fn reappend(&mut self, groups: &[GroupId], log_bytes: u64) -> Result<(), StorageError> {
+        let is_space_low = self.space.is_low;
+        if !is_space_low && log_bytes < self.purge.bytes_after_purge.saturating_mul(2) {
             return Ok(());
         }
-        let is_too_large = log_bytes > self.options.purge_threshold_bytes.saturating_mul(2);
-        let bytes_max = match is_too_large {
+        let is_log_oversized = log_bytes > self.options.purge_threshold_bytes.saturating_mul(2);
+        let bytes_max = match is_log_oversized {
             // A group that cannot be compacted must not keep all files from being deleted, so the limit grows with the
             // log. The limit is a power of two, so a group that is too large is tried again when the log has doubled.
-            true => 1 << (log_bytes / RENEWED_PART_MAX).clamp(1, RENEWED_BYTES_MAX).ilog2(),
-            false => usize::try_from(self.options.purge_threshold_bytes / RENEWED_PART).unwrap_or(usize::MAX),
+            true => 1 << (log_bytes / REAPPEND_DIVISOR_LARGE_LOG).clamp(1, REAPPEND_BYTES_MAX).ilog2(),
+            false => usize::try_from(self.options.purge_threshold_bytes / REAPPEND_DIVISOR).unwrap_or(usize::MAX),
         };
         // A full disk would stop the node, which is worse than one slow write.
         let low_bytes = self.space.free_bytes.min(self.options.purge_threshold_bytes) / 4;
         let low_bytes = usize::try_from(low_bytes).unwrap_or(usize::MAX);
-        let bytes_max = if is_low { 1 << low_bytes.max(1).ilog2() } else { bytes_max };
-        let begin = |group: &GroupId| self.groups.get(group).map_or(0, |state| state.truncated.0);
-        if groups.iter().any(|group| self.large.get(group) == Some(&(begin(group), bytes_max))) {
+        let bytes_max = if is_space_low { 1 << low_bytes.max(1).ilog2() } else { bytes_max };
+        let truncated_index = |group: &GroupId| self.groups.get(group).map_or(0, |state| state.truncated.0);
+        if groups.iter().any(|group| self.oversized_groups.get(group) == Some(&(truncated_index(group), bytes_max))) {
             return Ok(());
         }
-        let (mut log, mut renewed, mut left) = (LogBatch::default(), Vec::new(), bytes_max);
+        let (mut log, mut reappended, mut bytes_left) = (LogBatch::default(), Vec::new(), bytes_max);
         for group in groups {
-            let Some((entries, bytes)) = self.all_entries(*group, left) else {
-                if renewed.is_empty() {
-                    self.large.insert(*group, (begin(group), bytes_max));
-                    self.space.shortages += u64::from(is_too_large);
+            let Some((entries, bytes)) = self.all_entries(*group, bytes_left) else {
+                if reappended.is_empty() {
+                    self.oversized_groups.insert(*group, (truncated_index(group), bytes_max));
+                    self.space.compaction_requests += u64::from(is_log_oversized);
                 }
                 break;
             };
-            log.add_entries::<Entries>(*group, &entries).map_err(|error| refused(&error))?;
-            renewed.push(*group);
-            left = left.saturating_sub(bytes);
+            log.add_entries::<Entries>(*group, &entries).map_err(|error| too_large_error(&error))?;
+            reappended.push(*group);
+            bytes_left = bytes_left.saturating_sub(bytes);
         }
-        if renewed.is_empty() {
+        if reappended.is_empty() {
             return Ok(());
         }
         self.commit(log, false)?;
         let (_, file) = self.store.files.span(FileQueue::Append).unwrap_or_default();
-        self.purge.renewed(&renewed, file);
+        self.purge.record_reappend(&reappended, file);
         Ok(())
     }
 
@@ -295,52 +295,52 @@ impl DiskWriter {
     }
 
     /// Calls `f` unless an earlier call has failed. Keeps the first error.
-    fn attempt<T>(&mut self, f: impl FnOnce(&mut Self) -> Result<T, StorageError>) -> Result<T, StorageError> {
-        if let Some(reason) = &self.stopped {
+    fn unless_failed<T>(&mut self, f: impl FnOnce(&mut Self) -> Result<T, StorageError>) -> Result<T, StorageError> {
+        if let Some(reason) = &self.failure {
             return Err(StorageError::Failed { reason: reason.clone() });
         }
-        f(self).inspect_err(|error| self.stopped = Some(error.to_string()))
+        f(self).inspect_err(|error| self.failure = Some(error.to_string()))
     }
 }
 
 impl LogWriter for DiskWriter {
     fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
-        self.attempt(|writer| writer.write_batch(batch))
+        self.unless_failed(|writer| writer.write_batch(batch))
     }
 
     fn maintain(&mut self) -> Result<Option<Duration>, StorageError> {
-        self.attempt(|writer| {
+        self.unless_failed(|writer| {
             writer.space.check(&writer.store.files, writer.options.purge_threshold_bytes);
-            if writer.space.is_compacted && writer.space.needs_purge {
-                writer.purge.retry();
+            if writer.space.was_compacted && writer.space.needs_purge {
+                writer.purge.allow_repeat();
             }
             writer.purge_if_due()?;
-            // The compaction did not suffice for a purge, so another one is requested. After a start, a purge is
-            // possible only once the log is compacted up to the index at which it ended at the start.
-            if std::mem::take(&mut writer.space.is_compacted) && writer.space.needs_purge {
-                writer.space.repeat();
+            // The compaction did not make a purge possible, so request another compaction. After a restart, a purge is
+            // possible only once the log is compacted up to the last index that it had when it was opened.
+            if std::mem::take(&mut writer.space.was_compacted) && writer.space.needs_purge {
+                writer.space.request_another_compaction();
             }
             writer.guard_timer.update_if_due(&writer.store.files, &writer.options)
         })
     }
 
     fn abandon(mut self: Box<Self>) {
-        self.abandoned = true;
+        self.is_abandoned = true;
     }
 
-    fn figures(&self) -> LogFigures {
-        let Space { shortages, free_bytes, .. } = self.space;
-        LogFigures { bytes: self.store.files.bytes(), shortages, free_bytes, ..self.figures }
+    fn stats(&self) -> LogStats {
+        let DiskSpace { compaction_requests: shortages, free_bytes, .. } = self.space;
+        LogStats { bytes: self.store.files.bytes(), compaction_requests: shortages, free_bytes, ..self.figures }
     }
 }
 
 impl Drop for DiskWriter {
     fn drop(&mut self) {
-        if self.abandoned {
+        if self.is_abandoned {
             return;
         }
         // Makes the guard cover the whole log. If this fails, the files are as after a kill.
-        let _ = self.attempt(|writer| {
+        let _ = self.unless_failed(|writer| {
             if writer.synced < writer.sequence {
                 writer.commit(LogBatch::default(), true)?;
             }
@@ -350,9 +350,9 @@ impl Drop for DiskWriter {
 }
 
 fn put(log: &mut LogBatch, group: GroupId, key: Vec<u8>, value: Vec<u8>) -> Result<(), StorageError> {
-    log.put(group, key, value).map_err(|error| refused(&error))
+    log.put(group, key, value).map_err(|error| too_large_error(&error))
 }
 
-fn refused(error: &raft_engine::Error) -> StorageError {
+fn too_large_error(error: &raft_engine::Error) -> StorageError {
     StorageError::TooLarge { detail: error.to_string() }
 }

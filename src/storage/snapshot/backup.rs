@@ -1,8 +1,8 @@
 //! Backups: snapshot files outside of a data directory, in one file under a path that the user has chosen.
 //!
 //! A backup of a cluster without groups is the unchanged file of the first group's snapshot. With groups, that file is
-//! followed by those of the other groups, and by a list of them ([`contents`]). Its head then has a format of its own,
-//! `BACKUP_VERSION`, so that releases without support for groups in backups refuse it as too new.
+//! followed by the other groups' files, and by a list of all files ([`contents`]). The backup's head then has its own
+//! format version, `BACKUP_VERSION`, so that releases without support for groups in backups refuse it as too new.
 //!
 //! | file | what it is |
 //! |---|---|
@@ -10,20 +10,20 @@
 //! | `reader` | opens a backup, and checks it |
 //! | [`contents`] | the end of a backup with groups |
 //! | `section` | one of the snapshot files in a backup |
-//! | `place` | the path of a backup, and the temporary file beside it |
+//! | `path` | the path of a backup, and the temporary file beside it |
 
 pub mod contents;
-mod place;
+mod path;
 mod reader;
 mod section;
 mod writer;
 
 use std::path::Path;
 
-pub use self::contents::Missing;
-pub use self::place::check_place;
+pub use self::contents::MissingGroups;
+pub use self::path::check_backup_path;
 pub use self::reader::{open, Backup};
-pub use self::writer::{BackupWriter, FileWriter, Written};
+pub use self::writer::{BackupSummary, BackupWriter, FileWriter};
 use crate::storage::StorageError;
 
 /// Why a backup cannot be written or used, in one sentence.

@@ -18,44 +18,44 @@ pub(super) struct BufferedWriter {
     path: PathBuf,
     buffer: Vec<u8>,
     /// The offset of the buffer's first byte in the file.
-    at: u64,
-    unsynced: u64,
+    offset: u64,
+    unsynced_bytes: u64,
     failure: Option<String>,
 }
 
 impl BufferedWriter {
-    /// Continues a file at the offset `at`.
-    pub fn new(blob: Arc<dyn Blob>, path: &Path, at: u64) -> Self {
+    /// Continues a file at `offset`.
+    pub fn new(blob: Arc<dyn Blob>, path: &Path, offset: u64) -> Self {
         // The existing bytes may not have been synced.
         let buffer = Vec::with_capacity(BUFFER_BYTES);
-        Self { blob, path: path.to_path_buf(), buffer, at, unsynced: at, failure: None }
+        Self { blob, path: path.to_path_buf(), buffer, offset, unsynced_bytes: offset, failure: None }
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        self.attempt(|output| {
-            if output.buffer.len() + bytes.len() > BUFFER_BYTES {
-                output.flush()?;
+        self.unless_failed(|writer| {
+            if writer.buffer.len() + bytes.len() > BUFFER_BYTES {
+                writer.flush()?;
             }
             if bytes.len() < BUFFER_BYTES {
-                output.buffer.extend_from_slice(bytes);
+                writer.buffer.extend_from_slice(bytes);
                 return Ok(());
             }
-            write_at(output.blob.as_ref(), &output.path, &mut output.at, bytes)?;
-            output.unsynced = output.unsynced.saturating_add(bytes.len() as u64);
-            output.sync_if_due()
+            write_at(writer.blob.as_ref(), &writer.path, &mut writer.offset, bytes)?;
+            writer.unsynced_bytes = writer.unsynced_bytes.saturating_add(bytes.len() as u64);
+            writer.sync_if_due()
         })
     }
 
     /// Writes the buffer to the file, without a sync.
     pub fn flush(&mut self) -> Result<(), StorageError> {
-        self.attempt(Self::write_buffer)
+        self.unless_failed(Self::write_buffer)
     }
 
     /// Writes the buffer and syncs the file.
     pub fn finish(&mut self) -> Result<(), StorageError> {
-        self.attempt(|output| {
-            output.flush()?;
-            output.sync()
+        self.unless_failed(|writer| {
+            writer.flush()?;
+            writer.sync()
         })
     }
 
@@ -70,37 +70,37 @@ impl BufferedWriter {
     }
 
     fn write_buffer(&mut self) -> Result<(), StorageError> {
-        write_at(self.blob.as_ref(), &self.path, &mut self.at, &self.buffer)?;
-        self.unsynced = self.unsynced.saturating_add(self.buffer.len() as u64);
+        write_at(self.blob.as_ref(), &self.path, &mut self.offset, &self.buffer)?;
+        self.unsynced_bytes = self.unsynced_bytes.saturating_add(self.buffer.len() as u64);
         self.buffer.clear();
         self.sync_if_due()
     }
 
     fn sync_if_due(&mut self) -> Result<(), StorageError> {
-        if self.unsynced < SYNC_BYTES {
+        if self.unsynced_bytes < SYNC_BYTES {
             return Ok(());
         }
         self.sync()
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        self.blob.sync().map_err(|error| StorageError::snapshot(&self.path, "sync", error))?;
-        self.unsynced = 0;
+        self.blob.sync().map_err(|error| StorageError::snapshot_io(&self.path, "sync", error))?;
+        self.unsynced_bytes = 0;
         Ok(())
     }
 
-    fn attempt(&mut self, f: impl FnOnce(&mut Self) -> Result<(), StorageError>) -> Result<(), StorageError> {
+    fn unless_failed(&mut self, f: impl FnOnce(&mut Self) -> Result<(), StorageError>) -> Result<(), StorageError> {
         if let Some(reason) = &self.failure {
-            return Err(StorageError::snapshot(&self.path, "continue", io::Error::other(reason.clone())));
+            return Err(StorageError::snapshot_io(&self.path, "continue", io::Error::other(reason.clone())));
         }
         f(self).inspect_err(|error| self.failure = Some(error.to_string()))
     }
 }
 
-fn write_at(blob: &dyn Blob, path: &Path, at: &mut u64, bytes: &[u8]) -> Result<(), StorageError> {
+fn write_at(blob: &dyn Blob, path: &Path, offset: &mut u64, bytes: &[u8]) -> Result<(), StorageError> {
     if !bytes.is_empty() {
-        blob.write_at(bytes, *at).map_err(|error| StorageError::snapshot(path, "write", error))?;
-        *at = at.saturating_add(bytes.len() as u64);
+        blob.write_at(bytes, *offset).map_err(|error| StorageError::snapshot_io(path, "write", error))?;
+        *offset = offset.saturating_add(bytes.len() as u64);
     }
     Ok(())
 }

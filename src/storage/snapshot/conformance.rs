@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::format::PIECE_BYTES_MAX;
-use super::{Form, Head, SnapshotFile, SnapshotName, SnapshotReceiver, SnapshotStore};
+use super::{Head, SnapshotFile, SnapshotForm, SnapshotName, SnapshotReceiver, SnapshotStore};
 use crate::storage::StorageError;
 
-pub(super) fn head(index: u64, form: Form) -> Head {
+pub(super) fn head(index: u64, form: SnapshotForm) -> Head {
     Head { group: 1, index, term: 3, form, meta: b"sessions".to_vec() }
 }
 
@@ -46,28 +46,28 @@ pub(super) fn send(receiver: &mut dyn SnapshotReceiver, bytes: &[u8]) -> Result<
 
 /// Runs all checks on one store. Each is a function, whose name appears in the trace of a failure.
 pub(super) fn conformance<S: SnapshotStore>(open: impl Fn() -> S) {
-    a_snapshot_comes_back_as_it_was(&open());
-    one_value_comes_back_however_it_was_cut(&open());
+    a_snapshot_is_read_back_unchanged(&open());
+    a_single_value_is_read_back_however_it_was_split(&open());
     bytes_are_read_by_range(&open());
-    an_unfinished_one_leaves_nothing(&open());
-    one_that_is_missing_is_named(&open());
-    a_file_goes_from_store_to_store_byte_by_byte(&open(), &open());
-    a_broken_connection_is_gone_on_with_anywhere(&open(), &open());
-    what_is_not_what_was_announced_is_refused(&open(), &open());
-    two_names_of_one_index_do_not_meet(&open(), &open());
+    an_unfinished_snapshot_leaves_no_file(&open());
+    the_error_names_a_missing_snapshot(&open());
+    a_transferred_file_has_the_same_bytes(&open(), &open());
+    a_transfer_resumes_after_a_break_at_any_byte(&open(), &open());
+    data_that_does_not_match_the_name_is_refused(&open(), &open());
+    two_snapshots_with_one_index_have_separate_files(&open(), &open());
     one_file_has_one_writer(&open());
-    all_but_the_retained_go(&open(), &open());
-    what_is_on_its_way_is_not_removed(&open(), &open());
+    retain_removes_all_other_files(&open(), &open());
+    retain_keeps_files_in_progress(&open(), &open());
     an_open_file_stays_readable(&open());
 }
 
-fn a_snapshot_comes_back_as_it_was(store: &dyn SnapshotStore) {
+fn a_snapshot_is_read_back_unchanged(store: &dyn SnapshotStore) {
     let piece = PIECE_BYTES_MAX;
     let cases: [&[usize]; 8] =
         [&[], &[0], &[0, 0, 5, 0], &[piece - 1, 1], &[piece], &[piece + 1], &[3 * piece, 0, 7], &[2 * piece - 1]];
     for (at, lengths) in cases.into_iter().enumerate() {
         for meta in [0, 9, piece, 2 * piece + 1] {
-            let head = Head { meta: vec![7; meta], ..head(at as u64 + 1, Form::Chunks) };
+            let head = Head { meta: vec![7; meta], ..head(at as u64 + 1, SnapshotForm::Chunks) };
             let written = chunks(lengths);
             let file = write(store, &head, &written);
             let name = *file.name();
@@ -81,51 +81,51 @@ fn a_snapshot_comes_back_as_it_was(store: &dyn SnapshotStore) {
     }
 }
 
-fn one_value_comes_back_however_it_was_cut(store: &dyn SnapshotStore) {
+fn a_single_value_is_read_back_however_it_was_split(store: &dyn SnapshotStore) {
     let value = chunks(&[2 * PIECE_BYTES_MAX + 10]).remove(0);
     for (index, cut) in [1 << 30, PIECE_BYTES_MAX, 700_001].into_iter().enumerate() {
-        let mut writer = store.create(&head(index as u64 + 1, Form::Bytes)).unwrap();
+        let mut writer = store.create(&head(index as u64 + 1, SnapshotForm::Bytes)).unwrap();
         writer.write_chunk(b"").unwrap();
         value.chunks(cut).for_each(|part| writer.write_chunk(part).unwrap());
         let file = store.open(writer.finish().unwrap().name()).unwrap();
-        assert_eq!(file.head().form, Form::Bytes);
+        assert_eq!(file.head().form, SnapshotForm::Bytes);
         let parts = read(&file);
         assert!(parts.iter().all(|part| (1..=PIECE_BYTES_MAX).contains(&part.len())));
         assert!(parts.concat() == value);
     }
-    let empty = write(store, &head(9, Form::Bytes), &[]);
+    let empty = write(store, &head(9, SnapshotForm::Bytes), &[]);
     assert_eq!(read(&empty), [[0; 0]; 0]);
 }
 
 fn bytes_are_read_by_range(store: &dyn SnapshotStore) {
-    let file = write(store, &head(1, Form::Chunks), &chunks(&[100, 200]));
+    let file = write(store, &head(1, SnapshotForm::Chunks), &chunks(&[100, 200]));
     let (all, length) = (bytes_of(&file), file.name().bytes);
     assert_eq!((all.len() as u64, crc32fast::hash(&all)), (length, file.name().checksum));
     assert_eq!(file.read_at(5, 11).unwrap(), all[5..16]);
     assert_eq!(file.read_at(length - 3, usize::MAX).unwrap(), all[all.len() - 3..]);
     assert!(file.read_at(3, 0).unwrap().is_empty());
-    for behind in [length, length + 1, u64::MAX] {
-        assert!(file.read_at(behind, usize::MAX).unwrap().is_empty());
+    for offset in [length, length + 1, u64::MAX] {
+        assert!(file.read_at(offset, usize::MAX).unwrap().is_empty());
     }
 }
 
-fn an_unfinished_one_leaves_nothing(store: &dyn SnapshotStore) {
-    let mut writer = store.create(&head(1, Form::Chunks)).unwrap();
+fn an_unfinished_snapshot_leaves_no_file(store: &dyn SnapshotStore) {
+    let mut writer = store.create(&head(1, SnapshotForm::Chunks)).unwrap();
     writer.write_chunk(&[1; 2 << 20]).unwrap();
     drop(writer);
-    let again = write(store, &head(1, Form::Chunks), &chunks(&[5]));
+    let again = write(store, &head(1, SnapshotForm::Chunks), &chunks(&[5]));
     assert_eq!(read(&again), chunks(&[5]));
 }
 
-fn one_that_is_missing_is_named(store: &dyn SnapshotStore) {
+fn the_error_names_a_missing_snapshot(store: &dyn SnapshotStore) {
     let name = SnapshotName { group: 1, index: 0xabc, term: 2, bytes: 100, checksum: 5 };
     let error = store.open(&name).unwrap_err();
     assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
     assert!(error.to_string().contains("0000000000000abc") && error.to_string().contains("missing"), "{error}");
 }
 
-fn a_file_goes_from_store_to_store_byte_by_byte(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
-    let sent = write(from, &head(7, Form::Chunks), &chunks(&[10, 0, PIECE_BYTES_MAX + 5]));
+fn a_transferred_file_has_the_same_bytes(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
+    let sent = write(from, &head(7, SnapshotForm::Chunks), &chunks(&[10, 0, PIECE_BYTES_MAX + 5]));
     let (name, bytes) = (*sent.name(), bytes_of(&sent));
     let mut receiver = to.receive(&name).unwrap();
     assert_eq!(receiver.offset(), 0);
@@ -142,8 +142,8 @@ fn a_file_goes_from_store_to_store_byte_by_byte(from: &dyn SnapshotStore, to: &d
     assert_eq!(receiver.finish().unwrap().name(), &name);
 }
 
-fn a_broken_connection_is_gone_on_with_anywhere(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
-    let sent = write(from, &head(7, Form::Chunks), &chunks(&[10, 0, 33]));
+fn a_transfer_resumes_after_a_break_at_any_byte(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
+    let sent = write(from, &head(7, SnapshotForm::Chunks), &chunks(&[10, 0, 33]));
     let (name, bytes) = (*sent.name(), bytes_of(&sent));
     let mut before = 0;
     for length in 0..=bytes.len() {
@@ -158,17 +158,17 @@ fn a_broken_connection_is_gone_on_with_anywhere(from: &dyn SnapshotStore, to: &d
     assert_eq!(read(&receiver.finish().unwrap()), read(&sent));
 }
 
-fn what_is_not_what_was_announced_is_refused(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
-    let sent = write(from, &head(7, Form::Chunks), &chunks(&[10, 33]));
-    let (right, bytes) = (*sent.name(), bytes_of(&sent));
+fn data_that_does_not_match_the_name_is_refused(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
+    let sent = write(from, &head(7, SnapshotForm::Chunks), &chunks(&[10, 33]));
+    let (correct, bytes) = (*sent.name(), bytes_of(&sent));
     let names = [
-        SnapshotName { group: 2, ..right },
-        SnapshotName { index: 8, ..right },
-        SnapshotName { term: 4, ..right },
-        SnapshotName { bytes: right.bytes - 1, ..right },
-        SnapshotName { bytes: right.bytes + 1, ..right },
-        SnapshotName { bytes: 0, ..right },
-        SnapshotName { checksum: right.checksum ^ 1, ..right },
+        SnapshotName { group: 2, ..correct },
+        SnapshotName { index: 8, ..correct },
+        SnapshotName { term: 4, ..correct },
+        SnapshotName { bytes: correct.bytes - 1, ..correct },
+        SnapshotName { bytes: correct.bytes + 1, ..correct },
+        SnapshotName { bytes: 0, ..correct },
+        SnapshotName { checksum: correct.checksum ^ 1, ..correct },
     ];
     for name in names {
         let mut receiver = to.receive(&name).unwrap();
@@ -179,11 +179,11 @@ fn what_is_not_what_was_announced_is_refused(from: &dyn SnapshotStore, to: &dyn 
         assert!(to.open(&name).is_err());
     }
     // The missing end can still be received.
-    let mut receiver = to.receive(&right).unwrap();
+    let mut receiver = to.receive(&correct).unwrap();
     receiver.write(&bytes[..bytes.len() - 1]).unwrap();
     let error = receiver.finish().unwrap_err();
     assert!(matches!(error, StorageError::SnapshotRefused { .. }), "{error}");
-    let mut receiver = to.receive(&right).unwrap();
+    let mut receiver = to.receive(&correct).unwrap();
     assert!(receiver.offset() > 0);
     send(receiver.as_mut(), &bytes).unwrap();
     assert!(receiver.write(b"more").is_err());
@@ -191,19 +191,19 @@ fn what_is_not_what_was_announced_is_refused(from: &dyn SnapshotStore, to: &dyn 
     // A piece was damaged in transit. Those before it need not be sent again.
     let mut damaged = bytes.clone();
     damaged[bytes.len() - 1] ^= 1;
-    let mut receiver = to.receive(&right).unwrap();
+    let mut receiver = to.receive(&correct).unwrap();
     assert!(send(receiver.as_mut(), &damaged).is_err());
     assert!(receiver.write(&[]).is_err() && receiver.finish().is_err());
-    let mut receiver = to.receive(&right).unwrap();
+    let mut receiver = to.receive(&correct).unwrap();
     assert!(receiver.offset() > 0);
     send(receiver.as_mut(), &bytes).unwrap();
     receiver.finish().unwrap();
 }
 
-fn two_names_of_one_index_do_not_meet(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
+fn two_snapshots_with_one_index_have_separate_files(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
     let (one, other) = (chunks(&[10]), chunks(&[11]));
-    let sent = write(from, &head(7, Form::Chunks), &one);
-    let own = write(to, &head(7, Form::Chunks), &other);
+    let sent = write(from, &head(7, SnapshotForm::Chunks), &one);
+    let own = write(to, &head(7, SnapshotForm::Chunks), &other);
     let bytes = bytes_of(&sent);
     let mut first = to.receive(sent.name()).unwrap();
     let mut second = to.receive(&SnapshotName { checksum: 0, ..*sent.name() }).unwrap();
@@ -216,38 +216,38 @@ fn two_names_of_one_index_do_not_meet(from: &dyn SnapshotStore, to: &dyn Snapsho
 
 fn one_file_has_one_writer(store: &dyn SnapshotStore) {
     let name = SnapshotName { group: 1, index: 2, term: 3, bytes: 100, checksum: 5 };
-    let held = (store.create(&head(1, Form::Bytes)).unwrap(), store.receive(&name).unwrap());
-    assert!(matches!(store.create(&head(1, Form::Bytes)), Err(StorageError::SnapshotBusy { .. })));
+    let held = (store.create(&head(1, SnapshotForm::Bytes)).unwrap(), store.receive(&name).unwrap());
+    assert!(matches!(store.create(&head(1, SnapshotForm::Bytes)), Err(StorageError::SnapshotBusy { .. })));
     assert!(matches!(store.receive(&name), Err(StorageError::SnapshotBusy { .. })));
     drop(held);
-    store.create(&head(1, Form::Bytes)).unwrap();
+    store.create(&head(1, SnapshotForm::Bytes)).unwrap();
     store.receive(&name).unwrap();
 }
 
-fn all_but_the_retained_go(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
-    let files: Vec<_> = (1..=4).map(|index| write(to, &head(index, Form::Chunks), &chunks(&[9]))).collect();
+fn retain_removes_all_other_files(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
+    let files: Vec<_> = (1..=4).map(|index| write(to, &head(index, SnapshotForm::Chunks), &chunks(&[9]))).collect();
     let names: Vec<SnapshotName> = files.iter().map(|file| *file.name()).collect();
-    let is_there = |name| to.open(name).is_ok();
-    let sent = write(from, &head(2, Form::Chunks), &chunks(&[10]));
+    let exists = |name| to.open(name).is_ok();
+    let sent = write(from, &head(2, SnapshotForm::Chunks), &chunks(&[10]));
     let bytes = bytes_of(&sent);
     to.receive(sent.name()).unwrap().write(&bytes[..60]).unwrap();
     assert!(to.receive(sent.name()).unwrap().offset() > 0);
     to.retain(&[names[1], names[3]]).unwrap();
-    assert_eq!(names.iter().map(is_there).collect::<Vec<_>>(), [false, true, false, true]);
+    assert_eq!(names.iter().map(exists).collect::<Vec<_>>(), [false, true, false, true]);
     assert_eq!(to.receive(sent.name()).unwrap().offset(), 0, "its beginning was kept");
-    // A snapshot that was named once is removed when it is no longer named, even if its index is the highest.
+    // A snapshot that an earlier call retained is removed by a call that omits it, even if its index is the highest.
     to.retain(&names[1..2]).unwrap();
-    assert_eq!(names.iter().map(is_there).collect::<Vec<_>>(), [false, true, false, false]);
+    assert_eq!(names.iter().map(exists).collect::<Vec<_>>(), [false, true, false, false]);
     to.retain(&[]).unwrap();
-    assert!(!is_there(&names[1]));
+    assert!(!exists(&names[1]));
 }
 
-fn what_is_on_its_way_is_not_removed(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
-    let sent: Vec<_> = (5..=7).map(|index| write(from, &head(index, Form::Chunks), &chunks(&[10]))).collect();
-    let recorded = write(to, &head(3, Form::Chunks), &chunks(&[1]));
-    let finished = write(to, &head(4, Form::Chunks), &chunks(&[2]));
-    let mut taken = to.create(&head(1, Form::Chunks)).unwrap();
-    let mut received = to.receive(sent[0].name()).unwrap();
+fn retain_keeps_files_in_progress(from: &dyn SnapshotStore, to: &dyn SnapshotStore) {
+    let sent: Vec<_> = (5..=7).map(|index| write(from, &head(index, SnapshotForm::Chunks), &chunks(&[10]))).collect();
+    let recorded = write(to, &head(3, SnapshotForm::Chunks), &chunks(&[1]));
+    let finished = write(to, &head(4, SnapshotForm::Chunks), &chunks(&[2]));
+    let mut writer = to.create(&head(1, SnapshotForm::Chunks)).unwrap();
+    let mut receiver = to.receive(sent[0].name()).unwrap();
     for file in &sent[1..] {
         to.receive(file.name()).unwrap().write(&bytes_of(file)[..60]).unwrap();
     }
@@ -255,10 +255,10 @@ fn what_is_on_its_way_is_not_removed(from: &dyn SnapshotStore, to: &dyn Snapshot
     // The log's record of this snapshot may be about to be written.
     to.open(finished.name()).unwrap();
     // These are being written.
-    taken.write_chunk(b"more").unwrap();
-    to.open(taken.finish().unwrap().name()).unwrap();
-    send(received.as_mut(), &bytes_of(&sent[0])).unwrap();
-    to.open(received.finish().unwrap().name()).unwrap();
+    writer.write_chunk(b"more").unwrap();
+    to.open(writer.finish().unwrap().name()).unwrap();
+    send(receiver.as_mut(), &bytes_of(&sent[0])).unwrap();
+    to.open(receiver.finish().unwrap().name()).unwrap();
     // Of the partly received files, the one with the highest index is kept.
     let kept = |file: &Arc<dyn SnapshotFile>| to.receive(file.name()).unwrap().offset() > 0;
     assert_eq!((kept(&sent[1]), kept(&sent[2])), (false, true));
@@ -268,14 +268,14 @@ fn what_is_on_its_way_is_not_removed(from: &dyn SnapshotStore, to: &dyn Snapshot
 
 fn an_open_file_stays_readable(store: &dyn SnapshotStore) {
     let written = chunks(&[10, PIECE_BYTES_MAX]);
-    let first = write(store, &head(1, Form::Chunks), &written);
+    let first = write(store, &head(1, SnapshotForm::Chunks), &written);
     let opened = store.open(first.name()).unwrap();
-    let mut begun = opened.clone().chunks();
-    assert_eq!(begun.next().unwrap().unwrap(), written[0]);
-    let second = write(store, &head(2, Form::Chunks), &[]);
+    let mut open_chunks = opened.clone().chunks();
+    assert_eq!(open_chunks.next().unwrap().unwrap(), written[0]);
+    let second = write(store, &head(2, SnapshotForm::Chunks), &[]);
     store.retain(&[*second.name()]).unwrap();
     assert!(store.open(first.name()).is_err());
     assert!(read(&first) == written && read(&opened) == written);
-    assert!(begun.next().unwrap().unwrap() == written[1]);
+    assert!(open_chunks.next().unwrap().unwrap() == written[1]);
     assert_eq!(bytes_of(&opened).len() as u64, first.name().bytes);
 }

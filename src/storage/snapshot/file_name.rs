@@ -14,15 +14,15 @@ use super::{Head, SnapshotName};
 /// A parsed file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileName {
-    Whole(SnapshotName),
-    Received(SnapshotName),
-    Taken { group: u64, index: u64, term: u64 },
+    Complete(SnapshotName),
+    Receiving(SnapshotName),
+    Writing { group: u64, index: u64, term: u64 },
 }
 
 impl FileName {
     /// The incomplete file of a snapshot that this node takes.
-    pub fn taken(head: &Head) -> Self {
-        Self::Taken { group: head.group, index: head.index, term: head.term }
+    pub fn for_writing(head: &Head) -> Self {
+        Self::Writing { group: head.group, index: head.index, term: head.term }
     }
 
     /// Parses a name; `None` if it is not that of a snapshot file.
@@ -31,12 +31,12 @@ impl FileName {
         let fields: Vec<u64> =
             stem.split('-').map(|field| u64::from_str_radix(field, 16).ok()).collect::<Option<_>>()?;
         let name = match (fields.as_slice(), suffix) {
-            (&[group, index, term], "part") => Self::Taken { group, index, term },
+            (&[group, index, term], "part") => Self::Writing { group, index, term },
             (&[group, index, term, bytes, checksum], _) => {
                 let name = SnapshotName { group, index, term, bytes, checksum: u32::try_from(checksum).ok()? };
                 match suffix {
-                    "snapshot" => Self::Whole(name),
-                    "part" => Self::Received(name),
+                    "snapshot" => Self::Complete(name),
+                    "part" => Self::Receiving(name),
                     _ => return None,
                 }
             }
@@ -50,9 +50,9 @@ impl FileName {
 impl std::fmt::Display for FileName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (name, suffix) = match self {
-            Self::Whole(name) => (name, "snapshot"),
-            Self::Received(name) => (name, "part"),
-            Self::Taken { group, index, term } => return write!(f, "{group:016x}-{index:016x}-{term:016x}.part"),
+            Self::Complete(name) => (name, "snapshot"),
+            Self::Receiving(name) => (name, "part"),
+            Self::Writing { group, index, term } => return write!(f, "{group:016x}-{index:016x}-{term:016x}.part"),
         };
         let SnapshotName { group, index, term, bytes, checksum } = name;
         write!(f, "{group:016x}-{index:016x}-{term:016x}-{bytes:016x}-{checksum:08x}.{suffix}")
@@ -64,9 +64,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_they_were_written_and_no_others_are_ours() {
+    fn names_survive_the_round_trip_and_other_spellings_are_refused() {
         let name = SnapshotName { group: 1, index: u64::MAX, term: 3, bytes: 400, checksum: 0xabc };
-        let all = [FileName::Whole(name), FileName::Received(name), FileName::Taken { group: 1, index: 2, term: 3 }];
+        let all =
+            [FileName::Complete(name), FileName::Receiving(name), FileName::Writing { group: 1, index: 2, term: 3 }];
         for name in all {
             assert_eq!(FileName::parse(&name.to_string()), Some(name));
             for foreign in [
@@ -84,7 +85,7 @@ mod tests {
 
     #[test]
     fn names_sort_by_group_and_index() {
-        let text = |group, index| FileName::Whole(SnapshotName { group, index, ..Default::default() }).to_string();
+        let text = |group, index| FileName::Complete(SnapshotName { group, index, ..Default::default() }).to_string();
         let mut names = [text(2, 1), text(1, 1 << 40), text(1, 9), text(1, 10)];
         names.sort();
         assert_eq!(names, [text(1, 9), text(1, 10), text(1, 1 << 40), text(2, 1)]);

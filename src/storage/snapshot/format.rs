@@ -1,5 +1,5 @@
-//! The format of a snapshot file, with its encoder and its parser. The parser accepts any input, and returns damage as
-//! an error.
+//! The format of a snapshot file, with its encoder and its parser. The parser never panics: it returns damage as an
+//! error.
 //!
 //! A file has a head, and then pieces: first the engine's state, then the application's chunks, then an end piece. The
 //! end piece contains the number of pieces before it, so that a truncated file is detected. Integers are little-endian.
@@ -30,7 +30,7 @@ use std::path::Path;
 
 use crc32fast::Hasher;
 
-use super::{Form, Head, SnapshotName};
+use super::{Head, SnapshotForm, SnapshotName};
 use crate::storage::StorageError;
 
 /// The longest payload of a piece.
@@ -75,22 +75,22 @@ pub(super) enum Damage {
 }
 
 impl Damage {
-    fn at(offset: u64, what: impl Into<Cow<'static, str>>) -> Self {
-        Self::At(offset, what.into())
+    fn at(offset: u64, reason: impl Into<Cow<'static, str>>) -> Self {
+        Self::At(offset, reason.into())
     }
 
     /// A description for an error.
     pub fn detail(&self) -> String {
         match self {
             Self::Newer(found) => format!("it has format {found}, and this aioraft reads formats up to {VERSION}"),
-            Self::At(offset, what) => format!("{what} (byte {offset})"),
+            Self::At(offset, reason) => format!("{reason} (byte {offset})"),
         }
     }
 
     /// The error for a file in this node's data directory.
-    pub fn of_file(&self, path: &Path) -> StorageError {
+    pub fn to_storage_error(&self, path: &Path) -> StorageError {
         match self {
-            Self::Newer(found) => StorageError::newer(path, *found, VERSION),
+            Self::Newer(found) => StorageError::newer_format(path, *found, VERSION),
             Self::At(..) => StorageError::damaged(path, self.detail()),
         }
     }
@@ -127,7 +127,7 @@ pub(super) struct Encoder {
     /// The head, without the engine's state.
     head: Head,
     offset: u64,
-    whole: Hasher,
+    file_hasher: Hasher,
     counts: Counts,
 }
 
@@ -135,10 +135,11 @@ impl Encoder {
     /// Encodes the head and the engine's state.
     pub fn begin<E>(head: &Head, put: &mut impl FnMut(&[u8]) -> Result<(), E>) -> Result<Self, E> {
         let Head { group, index, term, form, .. } = *head;
-        let identity = Head { group, index, term, form, meta: Vec::new() };
-        let mut encoder = Self { head: identity, offset: 0, whole: Hasher::new(), counts: Counts::default() };
+        let head_without_meta = Head { group, index, term, form, meta: Vec::new() };
+        let mut encoder =
+            Self { head: head_without_meta, offset: 0, file_hasher: Hasher::new(), counts: Counts::default() };
         encoder.put(&encode_head(head), put)?;
-        encoder.pieces(PieceKind::Meta, &head.meta, true, put)?;
+        encoder.encode_pieces(PieceKind::Meta, &head.meta, true, put)?;
         Ok(encoder)
     }
 
@@ -146,37 +147,37 @@ impl Encoder {
     pub fn chunk<E>(&mut self, chunk: &[u8], put: &mut impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         match self.head.form {
             // The application ignores the boundaries between chunks, so no piece is empty or continues another.
-            Form::Bytes => {
-                chunk.chunks(PIECE_BYTES_MAX).try_for_each(|part| self.pieces(PieceKind::Chunk, part, false, put))
-            }
-            Form::Chunks => self.pieces(PieceKind::Chunk, chunk, true, put),
+            SnapshotForm::Bytes => chunk
+                .chunks(PIECE_BYTES_MAX)
+                .try_for_each(|part| self.encode_pieces(PieceKind::Chunk, part, false, put)),
+            SnapshotForm::Chunks => self.encode_pieces(PieceKind::Chunk, chunk, true, put),
         }
     }
 
     /// Encodes the end, and returns the snapshot's name.
     pub fn end<E>(mut self, put: &mut impl FnMut(&[u8]) -> Result<(), E>) -> Result<SnapshotName, E> {
         let counts = self.counts.encode();
-        self.pieces(PieceKind::End, &counts, false, put)?;
+        self.encode_pieces(PieceKind::End, &counts, false, put)?;
         let Head { group, index, term, .. } = self.head;
-        Ok(SnapshotName { group, index, term, bytes: self.offset, checksum: self.whole.finalize() })
+        Ok(SnapshotName { group, index, term, bytes: self.offset, checksum: self.file_hasher.finalize() })
     }
 
-    fn pieces<E>(
+    fn encode_pieces<E>(
         &mut self,
         kind: PieceKind,
         bytes: &[u8],
-        is_continued: bool,
+        may_continue: bool,
         put: &mut impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut rest = bytes;
         loop {
-            let (payload, behind) = rest.split_at(rest.len().min(PIECE_BYTES_MAX));
-            let is_continued = is_continued && !behind.is_empty();
+            let (payload, after) = rest.split_at(rest.len().min(PIECE_BYTES_MAX));
+            let is_continued = may_continue && !after.is_empty();
             let head = encode_piece_head(self.offset, kind, is_continued, payload);
             self.put(&head, put)?;
             self.put(payload, put)?;
             self.counts.add(kind, is_continued, payload.len());
-            rest = behind;
+            rest = after;
             if rest.is_empty() {
                 return Ok(());
             }
@@ -184,7 +185,7 @@ impl Encoder {
     }
 
     fn put<E>(&mut self, bytes: &[u8], put: &mut impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        self.whole.update(bytes);
+        self.file_hasher.update(bytes);
         self.offset = self.offset.saturating_add(bytes.len() as u64);
         put(bytes)
     }
@@ -211,7 +212,7 @@ pub(super) fn with_version(head: &[u8; HEAD_LEN], version: u32) -> [u8; HEAD_LEN
 
 /// The format version in a head.
 pub(super) fn version_of(head: &[u8; HEAD_LEN]) -> u32 {
-    word(head, 8)
+    u32_at(head, 8)
 }
 
 fn encode_piece_head(offset: u64, kind: PieceKind, is_continued: bool, payload: &[u8]) -> [u8; PIECE_HEAD_LEN] {
@@ -230,11 +231,11 @@ pub(super) fn checksum<const N: usize>(parts: [&[u8]; N]) -> u32 {
     hasher.finalize()
 }
 
-pub(super) fn word(bytes: &[u8], at: usize) -> u32 {
+pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     bytes.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |word| u32::from_le_bytes(*word))
 }
 
-fn number(bytes: &[u8], at: usize) -> u64 {
+fn u64_at(bytes: &[u8], at: usize) -> u64 {
     bytes.get(at..).and_then(|rest| rest.first_chunk()).map_or(0, |number| u64::from_le_bytes(*number))
 }
 
@@ -249,13 +250,14 @@ pub(super) struct Piece {
 /// Parses a file from its beginning, in slices of any length. Keeps one piece and the engine's state in memory.
 #[derive(Debug, Default)]
 pub(super) struct Parser {
-    /// The available bytes of the current piece. It is complete, and was returned, if `is_returned`.
+    /// The bytes of the current piece that have arrived.
     pending: Vec<u8>,
+    /// Whether the current piece is complete, and [`Self::feed`] has returned it.
     is_returned: bool,
     /// All bytes before this offset are checked.
     offset: u64,
     /// The checksum of these bytes.
-    whole: Hasher,
+    file_hasher: Hasher,
     counts: Counts,
     head: Option<Head>,
     expected: Expected,
@@ -305,7 +307,7 @@ impl Parser {
             }
             _ => self.check_piece()?,
         };
-        self.whole.update(&self.pending);
+        self.file_hasher.update(&self.pending);
         self.offset = self.offset.saturating_add(self.pending.len() as u64);
         self.is_returned = true;
         Ok(Some(Piece { kind, is_continued }))
@@ -327,14 +329,14 @@ impl Parser {
     }
 
     /// The offset up to which all pieces are checked.
-    pub fn checked(&self) -> u64 {
+    pub fn checked_bytes(&self) -> u64 {
         self.offset
     }
 
     /// The number of bytes taken, including those of an incomplete piece.
-    pub fn taken(&self) -> u64 {
-        let begun = if self.is_returned { 0 } else { self.pending.len() as u64 };
-        self.offset.saturating_add(begun)
+    pub fn consumed_bytes(&self) -> u64 {
+        let partial_bytes = if self.is_returned { 0 } else { self.pending.len() as u64 };
+        self.offset.saturating_add(partial_bytes)
     }
 
     /// The head. The engine's state in it is complete if [`Self::has_meta`].
@@ -350,7 +352,7 @@ impl Parser {
     /// The snapshot's name, after the end of the file was parsed.
     pub fn name(&self) -> Option<SnapshotName> {
         let Head { group, index, term, .. } = *self.head.as_ref()?;
-        let checksum = self.whole.clone().finalize();
+        let checksum = self.file_hasher.clone().finalize();
         let name = SnapshotName { group, index, term, bytes: self.offset, checksum };
         (self.expected == Expected::Nothing).then_some(name)
     }
@@ -369,7 +371,7 @@ impl Parser {
         if self.pending.len() < PIECE_HEAD_LEN {
             return Ok(PIECE_HEAD_LEN);
         }
-        match word(&self.pending, 2) as usize {
+        match u32_at(&self.pending, 2) as usize {
             length if length <= PIECE_BYTES_MAX => Ok(PIECE_HEAD_LEN + length),
             length => Err(Damage::at(self.offset, format!("a piece of {length} bytes is longer than allowed"))),
         }
@@ -380,56 +382,58 @@ impl Parser {
         if !bytes.starts_with(MAGIC) {
             return Err(Damage::at(0, "it is not a snapshot file"));
         }
-        let (before, behind) = (bytes.get(..12).unwrap_or_default(), bytes.get(16..).unwrap_or_default());
-        if word(bytes, 12) != checksum([before, behind]) {
+        let (before, after) = (bytes.get(..12).unwrap_or_default(), bytes.get(16..).unwrap_or_default());
+        if u32_at(bytes, 12) != checksum([before, after]) {
             return Err(Damage::at(0, "the checksum of its head is wrong"));
         }
-        if word(bytes, 8) != VERSION {
-            return Err(Damage::Newer(word(bytes, 8)));
+        if u32_at(bytes, 8) != VERSION {
+            return Err(Damage::Newer(u32_at(bytes, 8)));
         }
-        let form = bytes.get(40).and_then(|form| Form::from_i32((*form).into()));
+        let form = bytes.get(40).and_then(|form| SnapshotForm::from_i32((*form).into()));
         let form = form.ok_or_else(|| Damage::at(40, "its form is neither bytes nor chunks"))?;
-        let (group, index, term) = (number(bytes, 16), number(bytes, 24), number(bytes, 32));
+        let (group, index, term) = (u64_at(bytes, 16), u64_at(bytes, 24), u64_at(bytes, 32));
         Ok(Head { group, index, term, form, meta: Vec::new() })
     }
 
     fn check_piece(&mut self) -> Result<(PieceKind, bool), Damage> {
-        let wrong = |what: &'static str| Err(Damage::at(self.offset, what));
-        let Some((front, payload)) = self.pending.split_at_checked(PIECE_HEAD_LEN) else {
-            return wrong("a piece is too short");
+        let damage = |reason: &'static str| Err(Damage::at(self.offset, reason));
+        let Some((piece_head, payload)) = self.pending.split_at_checked(PIECE_HEAD_LEN) else {
+            return damage("a piece is too short");
         };
-        if word(front, 6) != checksum([&self.offset.to_le_bytes(), front.get(..6).unwrap_or_default(), payload]) {
-            return wrong("the checksum of a piece is wrong");
+        if u32_at(piece_head, 6)
+            != checksum([&self.offset.to_le_bytes(), piece_head.get(..6).unwrap_or_default(), payload])
+        {
+            return damage("the checksum of a piece is wrong");
         }
-        let Some(head) = &mut self.head else { return wrong("a piece comes before the head") };
-        let is_continued = match front[1] {
+        let Some(head) = &mut self.head else { return damage("a piece comes before the head") };
+        let is_continued = match piece_head[1] {
             0 => false,
             1 if payload.len() == PIECE_BYTES_MAX => true,
-            _ => return wrong("a piece has an invalid continuation flag"),
+            _ => return damage("a piece has an invalid continuation flag"),
         };
-        let (kind, next) = match (self.expected, front[0]) {
+        let (kind, next) = match (self.expected, piece_head[0]) {
             (Expected::Meta, 1) if head.meta.len() + payload.len() <= META_BYTES_MAX => {
                 // A continuation is never empty.
                 if payload.is_empty() && !head.meta.is_empty() {
-                    return wrong("a continuation is empty");
+                    return damage("a continuation is empty");
                 }
                 head.meta.extend_from_slice(payload);
                 (PieceKind::Meta, if is_continued { Expected::Meta } else { Expected::Chunk })
             }
-            (Expected::Meta, 1) => return wrong("the engine's state is longer than allowed"),
+            (Expected::Meta, 1) => return damage("the engine's state is longer than allowed"),
             (Expected::Chunk | Expected::RestOfChunk, 2) => {
-                let is_empty_rest = payload.is_empty() && self.expected == Expected::RestOfChunk;
-                let is_invalid_cut = head.form == Form::Bytes && (is_continued || payload.is_empty());
-                if is_empty_rest || is_invalid_cut {
-                    return wrong("a chunk is divided into pieces in an invalid way");
+                let is_empty_continuation = payload.is_empty() && self.expected == Expected::RestOfChunk;
+                let is_invalid_split = head.form == SnapshotForm::Bytes && (is_continued || payload.is_empty());
+                if is_empty_continuation || is_invalid_split {
+                    return damage("a chunk is divided into pieces in an invalid way");
                 }
                 (PieceKind::Chunk, if is_continued { Expected::RestOfChunk } else { Expected::Chunk })
             }
             (Expected::Chunk, 3) if !is_continued && payload == self.counts.encode() => {
                 (PieceKind::End, Expected::Nothing)
             }
-            (Expected::Chunk, 3) => return wrong("the numbers in its end do not match its pieces"),
-            _ => return wrong("a piece has an unexpected kind"),
+            (Expected::Chunk, 3) => return damage("the numbers in its end do not match its pieces"),
+            _ => return damage("a piece has an unexpected kind"),
         };
         self.counts.add(kind, is_continued, payload.len());
         self.expected = next;
@@ -439,6 +443,6 @@ impl Parser {
 
 /// Whether these bytes, at this offset, are an end piece. The numbers in it are not checked.
 pub(super) fn is_end(offset: u64, bytes: &[u8]) -> bool {
-    let Some((front, payload)) = bytes.split_at_checked(PIECE_HEAD_LEN) else { return false };
-    bytes.len() == END_LEN && front == encode_piece_head(offset, PieceKind::End, false, payload)
+    let Some((piece_head, payload)) = bytes.split_at_checked(PIECE_HEAD_LEN) else { return false };
+    bytes.len() == END_LEN && piece_head == encode_piece_head(offset, PieceKind::End, false, payload)
 }

@@ -16,9 +16,9 @@ pub(super) enum ReadError {
 
 impl ReadError {
     /// The error for a file in this node's data directory.
-    pub fn of_file(self, path: &Path) -> StorageError {
+    pub fn into_storage_error(self, path: &Path) -> StorageError {
         match self {
-            Self::Damage(damage) => damage.of_file(path),
+            Self::Damage(damage) => damage.to_storage_error(path),
             Self::Io(error) => StorageError::io(path, "read", error),
         }
     }
@@ -30,9 +30,9 @@ pub(super) struct PieceReader {
     pub parser: Parser,
     buffer: Vec<u8>,
     /// The part of the buffer that is not parsed yet.
-    rest: std::ops::Range<usize>,
+    unparsed: std::ops::Range<usize>,
     /// The file offset of the next read.
-    at: u64,
+    offset: u64,
 }
 
 impl PieceReader {
@@ -44,15 +44,15 @@ impl PieceReader {
             self.buffer.resize(usize::try_from(bytes).map_or(READ_BYTES, |bytes| bytes.min(READ_BYTES)), 0);
         }
         loop {
-            let mut bytes = self.buffer.get(self.rest.clone()).unwrap_or_default();
+            let mut bytes = self.buffer.get(self.unparsed.clone()).unwrap_or_default();
             let piece = self.parser.feed(&mut bytes).map_err(ReadError::Damage)?;
-            self.rest.start = self.rest.end - bytes.len();
+            self.unparsed.start = self.unparsed.end - bytes.len();
             if piece.is_some() {
                 return Ok(piece);
             }
-            self.rest = 0..blob.read_at(&mut self.buffer, self.at).map_err(ReadError::Io)?;
-            self.at = self.at.saturating_add(self.rest.end as u64);
-            if self.rest.is_empty() {
+            self.unparsed = 0..blob.read_at(&mut self.buffer, self.offset).map_err(ReadError::Io)?;
+            self.offset = self.offset.saturating_add(self.unparsed.end as u64);
+            if self.unparsed.is_empty() {
                 return Ok(None);
             }
         }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::buffered_writer::BufferedWriter;
+use super::complete_file::{is_head_of, CompleteFile};
 use super::file_name::FileName;
 use super::folder::Blob;
 use super::format::{Parser, PieceKind};
 use super::part_file::PartFile;
 use super::piece_reader::{PieceReader, ReadError};
-use super::whole::{is_head_of, WholeFile};
 use super::{SnapshotFile, SnapshotName, SnapshotReceiver};
 use crate::storage::StorageError;
 
@@ -29,97 +29,97 @@ impl Receiver {
     pub fn begin(part: PartFile, name: &SnapshotName) -> Result<Self, StorageError> {
         let receiver = |part, parser, writer, blob| Self { part, name: *name, parser, writer, blob, is_refused: false };
         // The complete file exists if a crash or an error came before its record was written to the log.
-        if let Ok(blob) = part.open_whole(name) {
-            if let Ok(parser) = read_checked(blob.as_ref()) {
+        if let Ok(blob) = part.open_complete(name) {
+            if let Ok(parser) = parse_valid_prefix(blob.as_ref()) {
                 if parser.name() == Some(*name) {
                     return Ok(receiver(part, parser, None, blob));
                 }
             }
         }
         let path = part.path();
-        if let Some(blob) = part.reopen().map_err(|error| StorageError::snapshot(&path, "open", error))? {
+        if let Some(blob) = part.reopen().map_err(|error| StorageError::snapshot_io(&path, "open", error))? {
             // If the file cannot be read, it is received from its beginning.
-            let parser = read_checked(blob.as_ref()).unwrap_or_default();
+            let parser = parse_valid_prefix(blob.as_ref()).unwrap_or_default();
             if check_name(&parser, name).is_ok() && parser.head().is_some() {
-                let at = parser.checked();
-                blob.truncate(at).map_err(|error| StorageError::snapshot(&path, "shorten", error))?;
-                part.check_space(name, at)?;
-                let writer = BufferedWriter::new(blob.clone(), &path, at);
+                let offset = parser.checked_bytes();
+                blob.truncate(offset).map_err(|error| StorageError::snapshot_io(&path, "shorten", error))?;
+                part.check_space(name, offset)?;
+                let writer = BufferedWriter::new(blob.clone(), &path, offset);
                 return Ok(receiver(part, parser, Some(writer), blob));
             }
             // Frees the space of the unusable part before the free space is checked.
-            blob.truncate(0).map_err(|error| StorageError::snapshot(&path, "shorten", error))?;
+            blob.truncate(0).map_err(|error| StorageError::snapshot_io(&path, "shorten", error))?;
         }
         part.check_space(name, 0)?;
-        let blob = part.create().map_err(|error| StorageError::snapshot(&path, "create", error))?;
+        let blob = part.create().map_err(|error| StorageError::snapshot_io(&path, "create", error))?;
         let writer = BufferedWriter::new(blob.clone(), &path, 0);
         Ok(receiver(part, Parser::default(), Some(writer), blob))
     }
 
-    fn take(&mut self, mut bytes: &[u8]) -> Result<(), StorageError> {
-        if self.parser.taken().saturating_add(bytes.len() as u64) > self.name.bytes {
-            return Err(self.mismatch(&format!("more than its {} bytes were sent", self.name.bytes)));
+    fn parse_and_write(&mut self, mut bytes: &[u8]) -> Result<(), StorageError> {
+        if self.parser.consumed_bytes().saturating_add(bytes.len() as u64) > self.name.bytes {
+            return Err(self.refuse_and_discard(&format!("more than its {} bytes were sent", self.name.bytes)));
         }
         loop {
             match self.parser.feed(&mut bytes) {
                 Ok(None) => return Ok(()),
                 Ok(Some(piece)) => {
                     if matches!(piece.kind, PieceKind::Head | PieceKind::End) {
-                        check_name(&self.parser, &self.name).map_err(|what| self.mismatch(what))?;
+                        check_name(&self.parser, &self.name).map_err(|reason| self.refuse_and_discard(reason))?;
                     }
                     if let Some(writer) = &mut self.writer {
                         writer.write(self.parser.raw())?;
                     }
                 }
-                Err(damage) => return Err(self.refusal(&damage.detail())),
+                Err(damage) => return Err(self.refuse(&damage.detail())),
             }
         }
     }
 
     /// Refuses bytes that belong to another file. Everything received so far is removed when the receiver is dropped.
-    fn mismatch(&mut self, what: &str) -> StorageError {
+    fn refuse_and_discard(&mut self, reason: &str) -> StorageError {
         self.part.discard_when_dropped();
-        self.refusal(what)
+        self.refuse(reason)
     }
 
-    fn refusal(&mut self, what: &str) -> StorageError {
+    fn refuse(&mut self, reason: &str) -> StorageError {
         self.is_refused = true;
-        StorageError::SnapshotRefused { path: self.part.path(), detail: what.to_owned() }
+        StorageError::SnapshotRefused { path: self.part.path(), detail: reason.to_owned() }
     }
 }
 
 impl SnapshotReceiver for Receiver {
     fn offset(&self) -> u64 {
-        self.parser.taken()
+        self.parser.consumed_bytes()
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         if self.is_refused {
-            return Err(self.refusal("earlier data of this snapshot was refused"));
+            return Err(self.refuse("earlier data of this snapshot was refused"));
         }
-        self.take(bytes)
+        self.parse_and_write(bytes)
     }
 
     fn finish(mut self: Box<Self>) -> Result<Arc<dyn SnapshotFile>, StorageError> {
         if self.is_refused {
-            return Err(self.refusal("earlier data of this snapshot was refused"));
+            return Err(self.refuse("earlier data of this snapshot was refused"));
         }
-        let (taken, bytes) = (self.parser.taken(), self.name.bytes);
+        let (taken, bytes) = (self.parser.consumed_bytes(), self.name.bytes);
         if self.parser.name() != Some(self.name) {
             let detail = format!("it ended after {taken} of {bytes} bytes");
-            return Err(if taken < bytes { self.refusal(&detail) } else { self.mismatch("it has no end") });
+            return Err(if taken < bytes { self.refuse(&detail) } else { self.refuse_and_discard("it has no end") });
         }
         match &mut self.writer {
             Some(writer) => {
                 writer.finish()?;
                 self.part.publish(&self.name)?;
             }
-            None => self.part.confirm(self.blob.as_ref(), &self.name)?,
+            None => self.part.sync_complete(self.blob.as_ref(), &self.name)?,
         }
-        let path = self.part.path_of(&FileName::Whole(self.name));
+        let path = self.part.path_of(&FileName::Complete(self.name));
         let head = self.parser.head().cloned();
-        let head = head.ok_or_else(|| self.mismatch("it has no head"))?;
-        Ok(Arc::new(WholeFile::new(self.blob.clone(), path, self.name, head)))
+        let head = head.ok_or_else(|| self.refuse_and_discard("it has no head"))?;
+        Ok(Arc::new(CompleteFile::new(self.blob.clone(), path, self.name, head)))
     }
 }
 
@@ -134,7 +134,7 @@ impl Drop for Receiver {
 }
 
 /// Parses the undamaged beginning of a file.
-fn read_checked(blob: &dyn Blob) -> std::io::Result<Parser> {
+fn parse_valid_prefix(blob: &dyn Blob) -> std::io::Result<Parser> {
     let mut reader = PieceReader::default();
     loop {
         match reader.next(blob) {
@@ -152,7 +152,7 @@ fn check_name(parser: &Parser, name: &SnapshotName) -> Result<(), &'static str> 
     match (parser.head(), parser.name()) {
         (Some(head), _) if !is_head_of(head, name) => Err("it is another snapshot"),
         (_, Some(found)) if found != *name => Err("its length or its checksum is not what was announced"),
-        _ if parser.checked() > name.bytes => Err("it is longer than was announced"),
+        _ if parser.checked_bytes() > name.bytes => Err("it is longer than was announced"),
         _ => Ok(()),
     }
 }

@@ -3,37 +3,37 @@
 mod damage;
 mod faults;
 mod faulty_folder;
-mod figures;
+mod measurements;
 
 use std::path::Path;
 
 use super::conformance::{bytes_of, chunks, conformance, head, read, send, write};
 use super::*;
 
-fn on_disk(dir: &Path) -> Store {
+fn on_disk(dir: &Path) -> FolderStore {
     let dir = dir.join("snapshots");
     std::fs::create_dir_all(&dir).unwrap();
-    Store::new(DiskFolder::new(&dir, None))
+    FolderStore::new(DiskFolder::new(&dir, None))
 }
 
-fn in_memory() -> Store {
-    Store::new(MemoryFolder::default())
+fn in_memory() -> FolderStore {
+    FolderStore::new(MemoryFolder::default())
 }
 
 #[test]
 fn the_disk_conforms() {
-    let home = tempfile::tempdir().unwrap();
+    let root = tempfile::tempdir().unwrap();
     let next = std::cell::Cell::new(0);
     conformance(|| {
         next.set(next.get() + 1);
-        let dir = home.path().join(next.get().to_string());
+        let dir = root.path().join(next.get().to_string());
         std::fs::create_dir(&dir).unwrap();
         on_disk(&dir)
     });
 }
 
 #[test]
-fn the_disk_knows_what_does_not_fit() {
+fn the_disk_store_refuses_a_snapshot_larger_than_the_free_space() {
     let dir = tempfile::tempdir().unwrap();
     let name = SnapshotName { group: 1, index: 5, term: 1, bytes: 1 << 60, checksum: 0 };
     let refused = on_disk(dir.path()).receive(&name).err().unwrap().to_string();
@@ -41,17 +41,17 @@ fn the_disk_knows_what_does_not_fit() {
 }
 
 #[test]
-fn the_memory_twin_conforms() {
+fn the_memory_store_conforms() {
     conformance(in_memory);
 }
 
 #[test]
-fn files_go_between_disk_and_memory() {
+fn files_are_transferred_between_disk_and_memory() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, memory) = (on_disk(dir.path()), in_memory());
     let stores: [&dyn SnapshotStore; 2] = [&disk, &memory];
     for (index, [from, to]) in [stores, [stores[1], stores[0]]].into_iter().enumerate() {
-        let sent = write(from, &head(index as u64 + 1, Form::Chunks), &chunks(&[3, 5_000]));
+        let sent = write(from, &head(index as u64 + 1, SnapshotForm::Chunks), &chunks(&[3, 5_000]));
         let mut receiver = to.receive(sent.name()).unwrap();
         send(receiver.as_mut(), &bytes_of(&sent)).unwrap();
         let received = receiver.finish().unwrap();
@@ -60,9 +60,9 @@ fn files_go_between_disk_and_memory() {
 }
 
 #[test]
-fn a_restarted_process_goes_on_with_what_has_come() {
+fn a_restarted_process_resumes_a_partly_received_file() {
     let dir = tempfile::tempdir().unwrap();
-    let sent = write(&in_memory(), &head(1, Form::Chunks), &chunks(&[3, 5_000, 7]));
+    let sent = write(&in_memory(), &head(1, SnapshotForm::Chunks), &chunks(&[3, 5_000, 7]));
     let bytes = bytes_of(&sent);
     on_disk(dir.path()).receive(sent.name()).unwrap().write(&bytes[..bytes.len() - 50]).unwrap();
     let store = on_disk(dir.path());
@@ -73,11 +73,11 @@ fn a_restarted_process_goes_on_with_what_has_come() {
     assert_eq!(read(&receiver.finish().unwrap()), read(&sent));
 }
 
-/// The log does not name the file that the last process has received, and the start could not remove it.
+/// The previous process has received the file, but the log does not name it, and it was not removed at the restart.
 #[test]
-fn d1_a_file_that_comes_again_is_not_removed_before_the_log_names_it() {
+fn d1_a_file_that_is_received_again_is_not_removed_before_the_log_names_it() {
     let dir = tempfile::tempdir().unwrap();
-    let sent = write(&in_memory(), &head(5, Form::Chunks), &chunks(&[10]));
+    let sent = write(&in_memory(), &head(5, SnapshotForm::Chunks), &chunks(&[10]));
     let before = on_disk(dir.path());
     send(before.receive(sent.name()).unwrap().as_mut(), &bytes_of(&sent)).unwrap();
     before.receive(sent.name()).unwrap().finish().unwrap();
@@ -90,21 +90,26 @@ fn d1_a_file_that_comes_again_is_not_removed_before_the_log_names_it() {
 }
 
 #[test]
-fn files_of_others_are_left_alone_and_leftovers_are_not() {
+fn retain_keeps_unrelated_files_and_removes_leftover_parts() {
     let dir = tempfile::tempdir().unwrap();
     let store = on_disk(dir.path());
-    let kept = write(&store, &head(1, Form::Chunks), &[]);
-    let place = dir.path().join("snapshots");
-    let whole = std::fs::read_dir(&place).unwrap().next().unwrap().unwrap().file_name().into_string().unwrap();
+    let kept = write(&store, &head(1, SnapshotForm::Chunks), &[]);
+    let snapshots_dir = dir.path().join("snapshots");
+    let complete_name =
+        std::fs::read_dir(&snapshots_dir).unwrap().next().unwrap().unwrap().file_name().into_string().unwrap();
     // Left by a process that was killed while it wrote a snapshot.
-    let left = format!("{}.part", &whole[..50]);
-    std::fs::write(place.join(&left), "begun").unwrap();
-    std::fs::write(place.join("notes.txt"), "mine").unwrap();
-    std::fs::create_dir(place.join(format!("f{}", &whole[1..]))).unwrap();
+    let leftover = format!("{}.part", &complete_name[..50]);
+    std::fs::write(snapshots_dir.join(&leftover), "begun").unwrap();
+    std::fs::write(snapshots_dir.join("notes.txt"), "mine").unwrap();
+    std::fs::create_dir(snapshots_dir.join(format!("f{}", &complete_name[1..]))).unwrap();
     store.retain(&[*kept.name()]).unwrap();
-    let mut names: Vec<_> = std::fs::read_dir(&place).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let mut names: Vec<_> =
+        std::fs::read_dir(&snapshots_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     names.sort();
-    assert_eq!(names, [whole.as_str(), &format!("f{}", &whole[1..]), "notes.txt"].map(std::ffi::OsString::from));
+    assert_eq!(
+        names,
+        [complete_name.as_str(), &format!("f{}", &complete_name[1..]), "notes.txt"].map(std::ffi::OsString::from)
+    );
 }
 
 #[test]
@@ -115,21 +120,21 @@ fn a_record_names_its_snapshot_or_is_refused() {
         truncated: (5, 1),
         last_index: 12,
         terms: terms.to_vec(),
-        records: record.map(|record| (RECORD.to_vec(), record)).into_iter().collect(),
+        records: record.map(|record| (SNAPSHOT_RECORD_KEY.to_vec(), record)).into_iter().collect(),
         ..Default::default()
     };
     assert_eq!(snapshot_name(&state(None)).unwrap(), None);
     for name in [name, SnapshotName { index: 5, term: 1, ..name }, SnapshotName { index: 12, ..name }] {
         assert_eq!(snapshot_name(&state(Some(name.encode_to_vec()))).unwrap(), Some(name));
     }
-    for misfit in [
+    for mismatched in [
         SnapshotName { index: 4, term: 1, ..name },
         SnapshotName { index: 13, ..name },
         SnapshotName { term: 1, ..name },
         SnapshotName { index: 5, ..name },
     ] {
-        let error = snapshot_name(&state(Some(misfit.encode_to_vec()))).unwrap_err();
-        assert!(matches!(error, StorageError::SnapshotRecord { .. }), "{misfit:?}");
+        let error = snapshot_name(&state(Some(mismatched.encode_to_vec()))).unwrap_err();
+        assert!(matches!(error, StorageError::SnapshotRecord { .. }), "{mismatched:?}");
     }
     let record = name.encode_to_vec();
     let mut others = vec![[record.as_slice(), b"x"].concat(), [record.as_slice(), &[0x30, 1]].concat(), b"?".to_vec()];

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::file_name::FileName;
 use super::folder::{DiskFolder, Folder};
-use super::store::Store;
+use super::store::FolderStore;
 use super::{Head, SnapshotName, SnapshotStore};
 use crate::ids::GroupId;
 use crate::storage::StorageError;
@@ -14,14 +14,14 @@ use crate::storage::StorageError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileState {
     /// Complete.
-    Whole,
+    Complete,
     /// Being received from another node, or left from an interrupted transfer.
     Receiving,
     /// Being written by this node, or left from an interrupted write.
     Writing,
 }
 
-/// A snapshot file. Its content was checked if its state is [`FileState::Whole`].
+/// A snapshot file. Its content was checked if its state is [`FileState::Complete`].
 #[derive(Debug)]
 pub struct FileView {
     /// The file's name.
@@ -37,18 +37,18 @@ pub struct FileView {
     /// Length of the file.
     pub bytes: u64,
     /// Whether the log names it: then it is in use (rule D1).
-    pub is_named: bool,
+    pub is_in_use: bool,
     /// Why it is damaged.
     pub problem: Option<String>,
 }
 
 /// The snapshot files of a data directory.
 #[derive(Debug, Default)]
-pub struct Viewed {
+pub struct SnapshotsView {
     /// The files, sorted by name.
     pub files: Vec<FileView>,
     /// The snapshots that the log names, with their heads, if they can be read.
-    pub named: Vec<(SnapshotName, Head)>,
+    pub in_use: Vec<(SnapshotName, Head)>,
     /// The damage in the snapshots that the log names.
     pub damage: Vec<StorageError>,
 }
@@ -58,7 +58,7 @@ pub struct Viewed {
 /// # Errors
 ///
 /// A file cannot be read.
-pub fn view(dir: &Path, named: &[SnapshotName]) -> Result<Viewed, StorageError> {
+pub fn view(dir: &Path, named: &[SnapshotName]) -> Result<SnapshotsView, StorageError> {
     // Of this folder and store, only `list` and `open` are used, which change nothing.
     let folder = DiskFolder::new(dir, None);
     let listed = match dir.try_exists() {
@@ -66,15 +66,15 @@ pub fn view(dir: &Path, named: &[SnapshotName]) -> Result<Viewed, StorageError> 
         Ok(false) => Vec::new(),
         _ => folder.list().map_err(|error| StorageError::io(dir, "list", error))?,
     };
-    let store = Store::new(folder);
-    let mut viewed = Viewed::default();
+    let store = FolderStore::new(folder);
+    let mut view = SnapshotsView::default();
     let mut problems = Vec::new();
     for name in named {
-        match check(&store, name)? {
-            Ok(head) => viewed.named.push((*name, head)),
+        match check_file(&store, name)? {
+            Ok(head) => view.in_use.push((*name, head)),
             Err(damage) => {
                 problems.push((*name, damage.to_string()));
-                viewed.damage.push(damage);
+                view.damage.push(damage);
             }
         }
     }
@@ -85,31 +85,31 @@ pub fn view(dir: &Path, named: &[SnapshotName]) -> Result<Viewed, StorageError> 
         let path = dir.join(&file);
         let bytes = fs::metadata(&path).map_err(|error| StorageError::io(&path, "read", error))?.len();
         let (state, group, index, term) = match name {
-            FileName::Whole(name) => (FileState::Whole, name.group, name.index, name.term),
-            FileName::Received(name) => (FileState::Receiving, name.group, name.index, name.term),
-            FileName::Taken { group, index, term } => (FileState::Writing, group, index, term),
+            FileName::Complete(name) => (FileState::Complete, name.group, name.index, name.term),
+            FileName::Receiving(name) => (FileState::Receiving, name.group, name.index, name.term),
+            FileName::Writing { group, index, term } => (FileState::Writing, group, index, term),
         };
         let (is_named, problem) = match name {
-            FileName::Whole(name) if named.contains(&name) => {
+            FileName::Complete(name) if named.contains(&name) => {
                 let problem = problems.iter().find(|(damaged, _)| *damaged == name);
                 (true, problem.map(|(_, problem)| problem.clone()))
             }
-            FileName::Whole(name) => match check(&store, &name)? {
+            FileName::Complete(name) => match check_file(&store, &name)? {
                 // A running node has removed the file meanwhile.
                 Err(_) if !path.exists() => continue,
                 checked => (false, checked.err().map(|damage| damage.to_string())),
             },
-            FileName::Received(_) | FileName::Taken { .. } => (false, None),
+            FileName::Receiving(_) | FileName::Writing { .. } => (false, None),
         };
-        viewed.files.push(FileView { file, group, state, index, term, bytes, is_named, problem });
+        view.files.push(FileView { file, group, state, index, term, bytes, is_in_use: is_named, problem });
     }
-    viewed.files.sort_unstable_by(|one, other| one.file.cmp(&other.file));
-    Ok(viewed)
+    view.files.sort_unstable_by(|one, other| one.file.cmp(&other.file));
+    Ok(view)
 }
 
-/// Reads and checks a whole file. (A start checks only its head and its end.) The inner error means that the file is
-/// damaged, the outer one that it could not be read.
-fn check(store: &Store, name: &SnapshotName) -> Result<Result<Head, StorageError>, StorageError> {
+/// Reads and checks a whole file. (`SnapshotStore::open` checks only its head and its end.) The inner error means that
+/// the file is damaged, the outer one that it could not be read.
+fn check_file(store: &FolderStore, name: &SnapshotName) -> Result<Result<Head, StorageError>, StorageError> {
     let read = || -> Result<Head, StorageError> {
         let file = store.open(name)?;
         let head = file.head().clone();

@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 
 use super::buffered_writer::BufferedWriter;
+use super::complete_file::CompleteFile;
 use super::file_name::FileName;
 use super::format::{Encoder, META_BYTES_MAX};
 use super::part_file::PartFile;
-use super::whole::WholeFile;
 use super::{Head, SnapshotFile, SnapshotWriter};
 use crate::storage::StorageError;
 
@@ -26,9 +26,9 @@ impl Writer {
         let path = part.path();
         if head.meta.len() > META_BYTES_MAX {
             let detail = format!("the engine's state has {} bytes; at most {META_BYTES_MAX} fit", head.meta.len());
-            return Err(StorageError::snapshot(&path, "write", io::Error::new(io::ErrorKind::InvalidInput, detail)));
+            return Err(StorageError::snapshot_io(&path, "write", io::Error::new(io::ErrorKind::InvalidInput, detail)));
         }
-        let blob = part.create().map_err(|error| StorageError::snapshot(&path, "create", error))?;
+        let blob = part.create().map_err(|error| StorageError::snapshot_io(&path, "create", error))?;
         let mut writer = BufferedWriter::new(blob, &path, 0);
         let encoder = Encoder::begin(head, &mut |bytes| writer.write(bytes))?;
         Ok(Self { part, head: head.clone(), encoder, writer })
@@ -45,7 +45,7 @@ impl SnapshotWriter for Writer {
         let name = encoder.end(&mut |bytes| writer.write(bytes))?;
         writer.finish()?;
         part.publish(&name)?;
-        let path = part.path_of(&FileName::Whole(name));
-        Ok(Arc::new(WholeFile::new(writer.blob(), path, name, head)))
+        let path = part.path_of(&FileName::Complete(name));
+        Ok(Arc::new(CompleteFile::new(writer.blob(), path, name, head)))
     }
 }

@@ -12,30 +12,30 @@ use rustls::{ClientConnection, StreamOwned};
 use socket2::SockRef;
 
 use crate::transport::admin::messages::{
-    decode_response, encode_request, AdminAsk, AdminRequest, Answer, Problem, ProblemKind, RESPONSE_BYTES_MAX,
+    decode_response, encode_request, AdminOperation, AdminRequest, Answer, Problem, ProblemKind, RESPONSE_BYTES_MAX,
 };
 use crate::transport::common::sockets;
 use crate::transport::handshake::{
     decode_answer, decode_refusal, encode_confirm, encode_offer, HandshakeOffer, Hello, Refusal, Role,
 };
-use crate::transport::tls::certificate::{check_node, name_of};
+use crate::transport::tls::certificate::{check_node, server_name_of};
 use crate::transport::tls::secure::TlsHandshakeError;
-use crate::transport::tls::Files;
+use crate::transport::tls::TlsFiles;
 use crate::transport::wire::{
     printable, FrameKind, Header, WireError, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN,
 };
 
-/// The time after a request's timeout in which the node can still report the timeout.
-const GRACE: Duration = Duration::from_secs(1);
+/// How long the tool waits beyond a request's timeout, so that the node can still report the timeout.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The timeout for connecting and the handshake together. The request's own timeout applies if it is shorter.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often a waiting call checks whether it was cancelled.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The interval of TCP keepalive probes.
-const PROBE: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -45,7 +45,7 @@ pub enum CallError {
     Unreachable(String),
     /// The node or this tool refused the connection. The node has read no request.
     #[error("{0}")]
-    TurnedAway(Refusal),
+    Refused(Refusal),
     /// The request was sent, but no answer arrived. The node may have carried it out.
     #[error("{0}")]
     Lost(String),
@@ -55,7 +55,7 @@ pub enum CallError {
 }
 
 /// The error for an answer that does not match the request.
-pub(super) fn mixed_up() -> CallError {
+pub(super) fn mismatched_answer() -> CallError {
     let reason = "the node's answer does not match the request: it does not follow the protocol";
     CallError::Problem(Problem::new(ProblemKind::Refused, reason))
 }
@@ -68,88 +68,94 @@ pub struct ToolCall {
     /// The cluster's name. A node of another cluster refuses the tool.
     pub cluster: String,
     /// The request.
-    pub ask: AdminAsk,
+    pub ask: AdminOperation,
     /// The timeout of the request.
     pub timeout: Duration,
     /// This tool's certificate files, if the node uses TLS.
-    pub tls: Option<Files>,
+    pub tls: Option<TlsFiles>,
 }
 
 impl ToolCall {
-    /// Sends the request and waits for the answer. Another thread can cancel the call with `is_given_up`: the call then
-    /// ends soon, unless it is looking up a name or connecting.
+    /// Sends the request and waits for the answer. Another thread can cancel the call with `is_cancelled`: the call
+    /// then ends soon, unless it is looking up a name or connecting.
     ///
     /// # Errors
     /// The request failed, or no answer arrived.
-    pub fn run(&self, is_given_up: &AtomicBool) -> Result<Answer, CallError> {
-        let begun = Instant::now();
-        let mut session = self.connect(is_given_up)?;
-        session.ask(self.ask.clone(), self.timeout.saturating_sub(begun.elapsed()))
+    pub fn run(&self, is_cancelled: &AtomicBool) -> Result<Answer, CallError> {
+        let started_at = Instant::now();
+        let mut connection = self.connect(is_cancelled)?;
+        connection.ask(self.ask.clone(), self.timeout.saturating_sub(started_at.elapsed()))
     }
 
     /// Connects to the node and completes the handshake.
-    pub(super) fn connect<'a>(&'a self, is_given_up: &'a AtomicBool) -> Result<ToolConnection<'a>, CallError> {
+    pub(super) fn connect<'a>(&'a self, is_cancelled: &'a AtomicBool) -> Result<ToolConnection<'a>, CallError> {
         let now = Instant::now();
-        let dialled_by = now.checked_add(self.timeout).unwrap_or(now).min(now + HANDSHAKE);
+        let connect_deadline = now.checked_add(self.timeout).unwrap_or(now).min(now + HANDSHAKE_TIMEOUT);
         let unreachable = |problem: String| CallError::Unreachable(format!("{}: {problem}", self.address));
-        let stream = connect(&self.address, dialled_by)
+        let stream = connect(&self.address, connect_deadline)
             .map_err(|error| unreachable(format!("it cannot be connected to ({error}): does a node run there?")))?;
-        let until = Rc::new(Cell::new(dialled_by));
-        let stream = self.secure(Line { stream, until: Rc::clone(&until), is_given_up })?;
-        let mut line = Channel { stream, until };
-        let version = self.handshake(&mut line).map_err(|problem| self.broken(problem))?;
-        Ok(ToolConnection { address: &self.address, line, version, asked: 0, early: VecDeque::new() })
+        let deadline = Rc::new(Cell::new(connect_deadline));
+        let stream = self.secure(DeadlineSocket { stream, deadline: Rc::clone(&deadline), is_cancelled })?;
+        let mut channel = Channel { stream, deadline };
+        let version = self.handshake(&mut channel).map_err(|problem| self.handshake_error(problem))?;
+        Ok(ToolConnection {
+            address: &self.address,
+            channel,
+            version,
+            last_request_number: 0,
+            buffered: VecDeque::new(),
+        })
     }
 
     /// If this tool has certificate files: encrypts the connection, and checks that the other side is a node.
-    fn secure<'a>(&self, line: Line<'a>) -> Result<Box<dyn ReadWrite + 'a>, CallError> {
-        let Some(files) = &self.tls else { return Ok(Box::new(line)) };
+    fn secure<'a>(&self, socket: DeadlineSocket<'a>) -> Result<Box<dyn ReadWrite + 'a>, CallError> {
+        let Some(files) = &self.tls else { return Ok(Box::new(socket)) };
         let unreachable = |problem: String| CallError::Unreachable(format!("{}: {problem}", self.address));
         let config = files.client().map_err(|error| unreachable(error.to_string()))?;
-        let name = name_of(&self.address).map_err(CallError::TurnedAway)?;
+        let name = server_name_of(&self.address).map_err(CallError::Refused)?;
         let tls = ClientConnection::new(config, name).map_err(|error| unreachable(error.to_string()))?;
-        let mut stream = StreamOwned::new(tls, line);
+        let mut stream = StreamOwned::new(tls, socket);
         while stream.conn.is_handshaking() {
-            stream.conn.complete_io(&mut stream.sock).map_err(|error| self.broken(LineError::Io(error)))?;
+            stream.conn.complete_io(&mut stream.sock).map_err(|error| self.handshake_error(ChannelError::Io(error)))?;
         }
-        let shown = stream.conn.peer_certificates().and_then(|chain| chain.first());
-        check_node(shown, &self.address).map_err(CallError::TurnedAway)?;
+        let presented = stream.conn.peer_certificates().and_then(|chain| chain.first());
+        check_node(presented, &self.address).map_err(CallError::Refused)?;
         Ok(Box::new(stream))
     }
 
     /// The error for a failed handshake. The node's refusal of this tool's certificate can arrive after this side
     /// has completed the TLS handshake.
-    fn broken(&self, problem: LineError) -> CallError {
+    fn handshake_error(&self, problem: ChannelError) -> CallError {
         let problem = match problem {
-            LineError::Io(error) => match TlsHandshakeError::from(error) {
+            ChannelError::Io(error) => match TlsHandshakeError::from(error) {
                 TlsHandshakeError::ByUs(refusal) => refusal.reason,
-                TlsHandshakeError::ByThem(refusal) => return CallError::TurnedAway(refusal),
+                TlsHandshakeError::ByThem(refusal) => return CallError::Refused(refusal),
                 TlsHandshakeError::Io(error) => format!("is it the port of an aioraft node? {error}"),
             },
-            LineError::Wire(error) => format!("is it the port of an aioraft node? {error}"),
-            LineError::Refused(refusal) => return CallError::TurnedAway(refusal),
-            LineError::Outdated => problem.to_string(),
+            ChannelError::Wire(error) => format!("is it the port of an aioraft node? {error}"),
+            ChannelError::Refused(refusal) => return CallError::Refused(refusal),
+            ChannelError::NodeTooOld => problem.to_string(),
         };
         CallError::Unreachable(format!("{}: {problem}", self.address))
     }
 
     /// Runs the handshake. Returns the protocol version of the connection.
-    fn handshake(&self, line: &mut Channel<'_>) -> Result<u8, LineError> {
-        let offer = HandshakeOffer::new(Hello::of_no_node(&self.cluster, self.role()));
-        line.write_all(&encode_offer(FrameKind::Hello, &offer)?)?;
-        let (header, body) = line.frame(HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX)?;
-        let offer = decode_answer(header.kind, &body)?.map_err(LineError::Refused)?;
-        let version = offer.common_version().map_err(LineError::Refused)?;
+    fn handshake(&self, channel: &mut Channel<'_>) -> Result<u8, ChannelError> {
+        let offer = HandshakeOffer::new(Hello::for_non_node(&self.cluster, self.role()));
+        channel.write_all(&encode_offer(FrameKind::Hello, &offer)?)?;
+        let (header, body) = channel.read_frame(HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX)?;
+        let offer = decode_answer(header.kind, &body)?.map_err(ChannelError::Refused)?;
+        let version = offer.common_version().map_err(ChannelError::Refused)?;
         if offer.hello.role != self.role() {
-            return Err(LineError::Outdated);
+            return Err(ChannelError::NodeTooOld);
         }
-        line.write_all(&encode_confirm())?;
+        channel.write_all(&encode_confirm())?;
         Ok(version)
     }
 
     fn role(&self) -> Role {
         match self.ask {
-            AdminAsk::Join(_) => Role::Join,
+            AdminOperation::Join(_) => Role::Join,
             _ => Role::Admin,
         }
     }
@@ -158,99 +164,101 @@ impl ToolCall {
 /// A connection after its handshake.
 pub(super) struct ToolConnection<'a> {
     address: &'a str,
-    line: Channel<'a>,
+    channel: Channel<'a>,
     version: u8,
-    asked: u64,
-    /// Answers that came while another one was awaited.
-    early: VecDeque<Answered>,
+    last_request_number: u64,
+    /// Answers that arrived while [`Self::ask`] was waiting for the answer to another request.
+    buffered: VecDeque<NumberedAnswer>,
 }
 
 /// The number of a request, and its answer.
-type Answered = (u64, Result<Answer, Problem>);
+type NumberedAnswer = (u64, Result<Answer, Problem>);
 
 impl ToolConnection<'_> {
     /// Sends a request, and waits for its answer until the timeout.
-    pub fn ask(&mut self, ask: AdminAsk, timeout: Duration) -> Result<Answer, CallError> {
+    pub fn ask(&mut self, ask: AdminOperation, timeout: Duration) -> Result<Answer, CallError> {
         let number = self.send(ask, timeout)?;
         loop {
             let (answered, answer) = self.read_answer(timeout)?;
             if answered == number {
                 return answer.map_err(CallError::Problem);
             }
-            self.early.push_back((answered, answer));
+            self.buffered.push_back((answered, answer));
         }
     }
 
     /// Sends a request, and returns its number. The node reads no further request while `admin_in_flight_max` are
     /// unanswered.
-    pub fn send(&mut self, ask: AdminAsk, timeout: Duration) -> Result<u64, CallError> {
+    pub fn send(&mut self, ask: AdminOperation, timeout: Duration) -> Result<u64, CallError> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
-        self.asked += 1;
-        let request = AdminRequest { number: self.asked, timeout_ms, ask: Some(ask) };
+        self.last_request_number += 1;
+        let request = AdminRequest { number: self.last_request_number, timeout_ms, ask: Some(ask) };
         let unsent = |error| CallError::Unreachable(format!("{}: {error}", self.address));
         let frame = encode_request(&request).map_err(unsent)?;
-        self.wait_for(timeout);
-        self.line.write_all(&frame).map_err(|error| self.lost(&error))?;
+        self.set_deadline(timeout);
+        self.channel.write_all(&frame).map_err(|error| self.no_answer_error(&error))?;
         Ok(request.number)
     }
 
     /// Returns the next answer to any request, and the request's number. Waits for it until the timeout.
-    pub fn receive(&mut self, timeout: Duration) -> Result<Answered, CallError> {
-        match self.early.pop_front() {
+    pub fn receive(&mut self, timeout: Duration) -> Result<NumberedAnswer, CallError> {
+        match self.buffered.pop_front() {
             Some(answered) => Ok(answered),
             None => self.read_answer(timeout),
         }
     }
 
-    fn read_answer(&mut self, timeout: Duration) -> Result<Answered, CallError> {
-        self.wait_for(timeout);
-        let frame = self.line.frame(self.version, RESPONSE_BYTES_MAX);
-        let (header, body) = frame.map_err(|error| self.lost(&error))?;
+    fn read_answer(&mut self, timeout: Duration) -> Result<NumberedAnswer, CallError> {
+        self.set_deadline(timeout);
+        let frame = self.channel.read_frame(self.version, RESPONSE_BYTES_MAX);
+        let (header, body) = frame.map_err(|error| self.no_answer_error(&error))?;
         match header.kind {
             FrameKind::AdminResponse => {}
             FrameKind::Refuse => {
-                let refusal = decode_refusal(&body).map_err(|error| self.lost(&error))?;
+                let refusal = decode_refusal(&body).map_err(|error| self.no_answer_error(&error))?;
                 return Err(match refusal.code {
                     // A node that serves too many tools refuses this one before it reads a request.
-                    crate::transport::RefusalCode::Busy => CallError::TurnedAway(refusal),
-                    _ => self.lost(&refusal),
+                    crate::transport::RefusalCode::Busy => CallError::Refused(refusal),
+                    _ => self.no_answer_error(&refusal),
                 });
             }
-            other => return Err(self.lost(&WireError::Unexpected(other))),
+            other => return Err(self.no_answer_error(&WireError::Unexpected(other))),
         }
-        let response = decode_response(&body).map_err(|error| self.lost(&error))?;
+        let response = decode_response(&body).map_err(|error| self.no_answer_error(&error))?;
         let answer = match response.answer {
             Some(Answer::Problem(problem)) => Err(Problem { reason: printable(&problem.reason), ..problem }),
             Some(answer) => Ok(answer),
-            None => return Err(self.lost(&"only newer versions of aioraft know this answer: upgrade this tool")),
+            None => {
+                return Err(self.no_answer_error(&"only newer versions of aioraft know this answer: upgrade this tool"))
+            }
         };
         Ok((response.number, answer))
     }
 
-    /// Sets the deadline of reads and writes: the request's timeout plus [`GRACE`].
-    fn wait_for(&mut self, timeout: Duration) {
+    /// Sets the deadline of reads and writes: the request's timeout plus [`GRACE_PERIOD`].
+    fn set_deadline(&mut self, timeout: Duration) {
         let now = Instant::now();
-        self.line.until.set(now.checked_add(timeout.saturating_add(GRACE)).unwrap_or(now));
+        self.channel.deadline.set(now.checked_add(timeout.saturating_add(GRACE_PERIOD)).unwrap_or(now));
     }
 
-    fn lost(&self, problem: &dyn std::fmt::Display) -> CallError {
+    fn no_answer_error(&self, problem: &dyn std::fmt::Display) -> CallError {
         CallError::Lost(format!("{}: no answer came: {problem}", self.address))
     }
 }
 
-fn connect(address: &str, until: Instant) -> io::Result<TcpStream> {
-    connect_to_any(&address.to_socket_addrs()?.collect::<Vec<_>>(), until)
+fn connect(address: &str, deadline: Instant) -> io::Result<TcpStream> {
+    connect_to_any(&address.to_socket_addrs()?.collect::<Vec<_>>(), deadline)
 }
 
 /// Connects to the first of `endpoints` that answers. Each attempt gets an equal share of the time that is left.
-fn connect_to_any(endpoints: &[SocketAddr], until: Instant) -> io::Result<TcpStream> {
+fn connect_to_any(endpoints: &[SocketAddr], deadline: Instant) -> io::Result<TcpStream> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for (endpoint, untried) in endpoints.iter().zip((1..=endpoints.len() as u32).rev()) {
-        match TcpStream::connect_timeout(endpoint, left(until)? / untried) {
+        match TcpStream::connect_timeout(endpoint, time_left(deadline)? / untried) {
             Ok(stream) => {
                 stream.set_nodelay(true)?;
                 // Detects the loss of the node's machine, even if the request has a long timeout.
-                sockets::probe(&SockRef::from(&stream), PROBE)?;
+                sockets::set_keepalive(&SockRef::from(&stream), KEEPALIVE_INTERVAL)?;
                 return Ok(stream);
             }
             Err(error) => last = error,
@@ -259,25 +267,25 @@ fn connect_to_any(endpoints: &[SocketAddr], until: Instant) -> io::Result<TcpStr
     Err(last)
 }
 
-/// The time until the deadline `until`; an error if it has passed.
-fn left(until: Instant) -> io::Result<Duration> {
-    let left = until.saturating_duration_since(Instant::now());
-    match left.is_zero() {
+/// The time until `deadline`; an error if it has passed.
+fn time_left(deadline: Instant) -> io::Result<Duration> {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    match remaining.is_zero() {
         true => Err(io::Error::new(io::ErrorKind::TimedOut, "it did not answer in time")),
-        false => Ok(left),
+        false => Ok(remaining),
     }
 }
 
 /// A socket whose reads and writes fail after a deadline, or when the call is cancelled.
-struct Line<'a> {
+struct DeadlineSocket<'a> {
     stream: TcpStream,
-    until: Rc<Cell<Instant>>,
-    is_given_up: &'a AtomicBool,
+    deadline: Rc<Cell<Instant>>,
+    is_cancelled: &'a AtomicBool,
 }
 
 /// Why a frame was not sent or received, or the handshake failed.
 #[derive(Debug, thiserror::Error)]
-enum LineError {
+enum ChannelError {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
@@ -285,25 +293,25 @@ enum LineError {
     #[error("{0}")]
     Refused(Refusal),
     #[error("the node's version does not support this tool: upgrade the node")]
-    Outdated,
+    NodeTooOld,
 }
 
 trait ReadWrite: Read + Write {}
 
 impl<S: Read + Write> ReadWrite for S {}
 
-/// A [`Line`], with or without TLS.
+/// A [`DeadlineSocket`], with or without TLS.
 struct Channel<'a> {
     stream: Box<dyn ReadWrite + 'a>,
-    /// The deadline of the [`Line`].
-    until: Rc<Cell<Instant>>,
+    /// The deadline of the [`DeadlineSocket`].
+    deadline: Rc<Cell<Instant>>,
 }
 
 impl Channel<'_> {
-    fn frame(&mut self, version: u8, body_bytes_max: usize) -> Result<(Header, Vec<u8>), LineError> {
-        let mut front = [0; HEADER_LEN];
-        self.stream.read_exact(&mut front)?;
-        let header = Header::decode_open(&front, version, body_bytes_max)?;
+    fn read_frame(&mut self, version: u8, body_bytes_max: usize) -> Result<(Header, Vec<u8>), ChannelError> {
+        let mut header_bytes = [0; HEADER_LEN];
+        self.stream.read_exact(&mut header_bytes)?;
+        let header = Header::decode_after_handshake(&header_bytes, version, body_bytes_max)?;
         let Some(header) = header else { return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()) };
         let mut body = vec![0; header.body_len];
         self.stream.read_exact(&mut body)?;
@@ -317,14 +325,14 @@ impl Channel<'_> {
     }
 }
 
-impl Line<'_> {
+impl DeadlineSocket<'_> {
     /// Repeats a read or write until it ends, the deadline has passed, or the call is cancelled.
     fn retry_until_deadline<T>(&mut self, mut attempt: impl FnMut(&mut TcpStream) -> io::Result<T>) -> io::Result<T> {
         loop {
-            if self.is_given_up.load(Ordering::Relaxed) {
+            if self.is_cancelled.load(Ordering::Relaxed) {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the call was given up"));
             }
-            let slice = left(self.until.get())?.min(CANCEL_CHECK_INTERVAL);
+            let slice = time_left(self.deadline.get())?.min(CANCEL_CHECK_INTERVAL);
             self.stream.set_read_timeout(Some(slice))?;
             self.stream.set_write_timeout(Some(slice))?;
             match attempt(&mut self.stream) {
@@ -335,7 +343,7 @@ impl Line<'_> {
     }
 }
 
-impl Read for Line<'_> {
+impl Read for DeadlineSocket<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.retry_until_deadline(|stream| stream.read(buffer))? {
             0 if !buffer.is_empty() => {
@@ -346,7 +354,7 @@ impl Read for Line<'_> {
     }
 }
 
-impl Write for Line<'_> {
+impl Write for DeadlineSocket<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.retry_until_deadline(|stream| stream.write(bytes))
     }
@@ -365,7 +373,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_address_leaves_time_for_the_others_of_its_name() {
+    fn a_silent_ip_address_leaves_time_to_try_the_next_one() {
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let silent = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         silent.bind(&local.into()).unwrap();

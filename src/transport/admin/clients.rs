@@ -3,7 +3,7 @@
 use prost::Message;
 
 use crate::engine::NodeId;
-use crate::transport::admin::messages::fitting;
+use crate::transport::admin::messages::take_fitting;
 
 /// The sessions of clients, in the state that the answering node has applied. Clients that are connected to this node
 /// come first.
@@ -50,7 +50,7 @@ impl ClientList {
     pub fn new(mut clients: Vec<ListedClient>) -> Self {
         clients.sort_by_key(|client| (client.connection.is_none(), client.session));
         let count = clients.len();
-        let clients = fitting(clients);
+        let clients = take_fitting(clients);
         Self { is_cut: clients.len() < count, clients }
     }
 }
@@ -61,7 +61,7 @@ mod tests {
     use crate::transport::admin::messages::{encode_response, Answer, Response};
 
     #[test]
-    fn more_clients_than_fit_into_a_frame_are_cut_off_and_a_nodes_own_are_first() {
+    fn a_long_list_is_truncated_and_connected_clients_come_first() {
         let connection =
             |address: &str| Some(ClientConnection { address: address.into(), connected_ns: 9, idle_ns: 5 });
         let other = |session| ListedClient { session, silent_ns: 1 << 40, connection: None };

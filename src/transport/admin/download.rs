@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 use crate::engine::snapshot::Meta;
-use crate::storage::snapshot::backup::{check_place, BackupError, BackupWriter, Written};
+use crate::storage::snapshot::backup::{check_backup_path, BackupError, BackupSummary, BackupWriter};
 use crate::storage::snapshot::SnapshotFile;
-use crate::transport::admin::client::{mixed_up, CallError, ToolCall, ToolConnection};
+use crate::transport::admin::client::{mismatched_answer, CallError, ToolCall, ToolConnection};
 use crate::transport::admin::group_downloads::GroupDownloads;
-use crate::transport::admin::messages::{AdminAsk, Answer, GroupFile, Problem, ProblemKind, Response};
+use crate::transport::admin::messages::{AdminOperation, Answer, GroupFile, Problem, ProblemKind, Response};
 use crate::transport::peer::peers::Peers;
 
 /// Why a download failed. An earlier file at the same path is unchanged.
@@ -45,7 +45,7 @@ pub struct Downloaded {
     /// The index of the first group's last entry in it.
     pub index: u64,
     /// The file.
-    pub written: Written,
+    pub written: BackupSummary,
     /// How many other groups it contains.
     pub groups: usize,
     /// Kind and name of the groups that it lacks.
@@ -58,15 +58,16 @@ impl ToolCall {
     ///
     /// # Errors
     /// The node sent no backup, a group cannot be saved, or the file cannot be written.
-    pub fn download(&self, file: &Path, scope: Scope, is_given_up: &AtomicBool) -> Result<Downloaded, DownloadError> {
-        // Checked first, so that no node takes a snapshot in vain.
-        check_place(file)?;
-        let mut session = self.connect(is_given_up)?;
-        let Answer::Backup(name) = session.ask(self.ask.clone(), self.timeout)? else {
-            return Err(mixed_up().into());
+    pub fn download(&self, file: &Path, scope: Scope, is_cancelled: &AtomicBool) -> Result<Downloaded, DownloadError> {
+        // Checked first, so that no node takes a snapshot that cannot be saved.
+        check_backup_path(file)?;
+        let mut connection = self.connect(is_cancelled)?;
+        let Answer::Backup(name) = connection.ask(self.ask.clone(), self.timeout)? else {
+            return Err(mismatched_answer().into());
         };
         let mut backup = BackupWriter::begin(file)?;
-        let first = self.save(&mut session, &mut backup, &GroupFile { name, piece: Vec::new() }, AdminAsk::Piece)?;
+        let first =
+            self.save(&mut connection, &mut backup, &GroupFile { name, piece: Vec::new() }, AdminOperation::Piece)?;
         let meta = Meta::decode(&first.head().meta);
         // The file's checksums are right, so a state that cannot be decoded is from a newer build.
         let refused = |error| CallError::Problem(Problem::new(ProblemKind::Unsupported, format!("{error}")));
@@ -78,9 +79,9 @@ impl ToolCall {
             }
         }
         let mut downloads = GroupDownloads::new(self, &table, scope);
-        downloads.run(session, &mut backup, is_given_up)?;
+        downloads.run(connection, &mut backup, is_cancelled)?;
         // After a cancellation, all members seem unreachable. A stale backup would omit their groups and still succeed.
-        if is_given_up.load(Ordering::Relaxed) {
+        if is_cancelled.load(Ordering::Relaxed) {
             return Err(CallError::Lost("the call was given up, so the backup was not written".into()).into());
         }
         let (groups, missing) = downloads.finish()?;
@@ -89,21 +90,21 @@ impl ToolCall {
         Ok(Downloaded { index: name.index, written: backup.finish(missing)?, groups, groups_without_copy })
     }
 
-    /// Adds a snapshot's file to the backup. `piece` is the file's beginning, and `more` builds the request for the
-    /// piece at an offset.
+    /// Adds a snapshot's file to the backup. `piece` is the file's beginning, and `piece_request` builds the request
+    /// for the piece at an offset.
     pub(super) fn save(
         &self,
-        session: &mut ToolConnection<'_>,
+        connection: &mut ToolConnection<'_>,
         backup: &mut BackupWriter,
         GroupFile { name, piece }: &GroupFile,
-        more: impl Fn(u64) -> AdminAsk,
+        piece_request: impl Fn(u64) -> AdminOperation,
     ) -> Result<Arc<dyn SnapshotFile>, DownloadError> {
         let mut file = backup.add(name)?;
         file.write(piece)?;
         while file.offset() < name.bytes {
-            match session.ask(more(file.offset()), self.timeout)? {
+            match connection.ask(piece_request(file.offset()), self.timeout)? {
                 Answer::Piece(bytes) if !bytes.is_empty() => file.write(&bytes)?,
-                _ => return Err(mixed_up().into()),
+                _ => return Err(mismatched_answer().into()),
             }
         }
         Ok(file.finish()?)
@@ -120,19 +121,19 @@ pub(in crate::transport) fn send_piece(
     offset: u64,
     wrap: impl FnOnce(Vec<u8>) -> Answer + 'static,
 ) {
-    let here = Rc::clone(peers);
+    let task_peers = Rc::clone(peers);
     peers.tasks.spawn(async move {
-        let length = here.services.snapshots.piece_bytes;
+        let length = task_peers.services.snapshots.piece_bytes;
         let read = move || file.read_at(offset, length).map_err(|error| error.to_string());
-        let answer = match here.tasks.blocking(read).await {
+        let answer = match task_peers.tasks.blocking(read).await {
             Some(Ok(piece)) => {
-                here.services.snapshots.may_send(piece.len()).await;
+                task_peers.services.snapshots.throttle(piece.len()).await;
                 wrap(piece)
             }
             Some(Err(reason)) => Answer::Problem(Problem::new(ProblemKind::Refused, reason)),
             // The network has ended.
             None => return,
         };
-        here.services.tools.answer(connection, &Response { number, answer: Some(answer) });
+        task_peers.services.tools.answer(connection, &Response { number, answer: Some(answer) });
     });
 }

@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicBool;
 use prost::Message;
 
 use crate::engine::{GroupId, NodeId};
-use crate::transport::admin::client::{mixed_up, CallError, ToolCall};
-use crate::transport::admin::messages::{fitting, AdminAsk, Answer, Release, Wanted};
+use crate::transport::admin::client::{mismatched_answer, CallError, ToolCall};
+use crate::transport::admin::messages::{take_fitting, AdminOperation, Answer, ListLocks, Release};
 
 /// Which groups to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Filter {
 
 impl Filter {
     /// Whether the group of this kind and name matches the filter.
-    pub fn admits(&self, kind: &str, name: &str) -> bool {
+    pub fn matches(&self, kind: &str, name: &str) -> bool {
         (self.kind.is_empty() || self.kind == kind) && name.contains(&self.name)
     }
 }
@@ -44,7 +44,7 @@ pub struct GroupList {
     /// As many groups as fit into an answer.
     #[prost(message, repeated, tag = "1")]
     pub groups: Vec<ListedGroup>,
-    /// Whether there are more after them.
+    /// Whether more groups follow those in this answer.
     #[prost(bool, tag = "2")]
     pub is_cut: bool,
 }
@@ -122,23 +122,23 @@ pub struct InGroup {
     #[prost(string, tag = "2")]
     pub name: String,
     /// The content of the request; `None` if only newer builds know its kind.
-    #[prost(oneof = "GroupAsk", tags = "3, 4, 5, 6")]
-    pub ask: Option<GroupAsk>,
+    #[prost(oneof = "GroupOperation", tags = "3, 4, 5, 6")]
+    pub ask: Option<GroupOperation>,
 }
 
 /// The kinds of requests for one group. The answers are those of the same requests for the first group.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum GroupAsk {
-    /// As [`AdminAsk::Locks`].
+pub enum GroupOperation {
+    /// As [`AdminOperation::Locks`].
     #[prost(message, tag = "3")]
-    Locks(Wanted),
-    /// As [`AdminAsk::Release`].
+    Locks(ListLocks),
+    /// As [`AdminOperation::Release`].
     #[prost(message, tag = "4")]
     Release(Release),
-    /// As [`AdminAsk::TransferLeader`].
+    /// As [`AdminOperation::TransferLeader`].
     #[prost(uint64, tag = "5")]
     TransferLeader(NodeId),
-    /// As [`AdminAsk::Snapshot`].
+    /// As [`AdminOperation::Snapshot`].
     #[prost(message, tag = "6")]
     Snapshot(()),
 }
@@ -147,7 +147,7 @@ impl GroupList {
     /// A list with as many of `groups` as fit into an answer. The rest of the iterator is not consumed.
     pub fn new(groups: impl Iterator<Item = ListedGroup>) -> Self {
         let mut seen = 0;
-        let groups = fitting(groups.inspect(|_| seen += 1));
+        let groups = take_fitting(groups.inspect(|_| seen += 1));
         Self { is_cut: groups.len() < seen, groups }
     }
 }
@@ -158,13 +158,13 @@ impl ToolCall {
     ///
     /// # Errors
     /// A request failed.
-    pub fn list_groups(&self, filter: &Filter, is_given_up: &AtomicBool) -> Result<Vec<ListedGroup>, CallError> {
-        let mut session = self.connect(is_given_up)?;
+    pub fn list_groups(&self, filter: &Filter, is_cancelled: &AtomicBool) -> Result<Vec<ListedGroup>, CallError> {
+        let mut connection = self.connect(is_cancelled)?;
         let mut found: Vec<ListedGroup> = Vec::new();
         loop {
             let after = found.last().map_or(0, |group| group.id);
             let Filter { kind, name } = filter.clone();
-            let answer = session.ask(AdminAsk::Groups(ListGroups { after, kind, name }), self.timeout)?;
+            let answer = connection.ask(AdminOperation::Groups(ListGroups { after, kind, name }), self.timeout)?;
             match answer {
                 Answer::Groups(GroupList { groups, is_cut: false }) => {
                     found.extend(groups);
@@ -175,7 +175,7 @@ impl ToolCall {
                     found.extend(groups);
                 }
                 _ => {
-                    return Err(mixed_up());
+                    return Err(mismatched_answer());
                 }
             }
         }
@@ -201,9 +201,9 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_takes_the_whole_kind_and_a_part_of_the_name() {
+    fn a_filter_matches_the_whole_kind_and_a_part_of_the_name() {
         let filter = |kind: &str, name: &str| Filter { kind: kind.into(), name: name.into() };
-        assert!(filter("", "").admits("rooms", "lobby") && filter("rooms", "ob").admits("rooms", "lobby"));
-        assert!(!filter("room", "").admits("rooms", "lobby") && !filter("rooms", "cellar").admits("rooms", "lobby"));
+        assert!(filter("", "").matches("rooms", "lobby") && filter("rooms", "ob").matches("rooms", "lobby"));
+        assert!(!filter("room", "").matches("rooms", "lobby") && !filter("rooms", "cellar").matches("rooms", "lobby"));
     }
 }

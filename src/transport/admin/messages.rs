@@ -15,7 +15,7 @@ use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::SnapshotName;
 use crate::transport::admin::clients::ClientList;
 use crate::transport::admin::groups::{GroupCounts, GroupList, InGroup, ListGroups};
-use crate::transport::wire::checked::{checked, checksum_ahead, put_checksum};
+use crate::transport::wire::checked::{put_checksum, reserve_checksum, verify_checksum};
 use crate::transport::wire::{frame, FrameKind, WireError, PROTOCOL_VERSION};
 
 /// The largest body of an AdminRequest frame. A node can have a lower limit ([`crate::transport::NetworkOptions`]).
@@ -40,13 +40,13 @@ pub struct AdminRequest {
     #[prost(uint64, tag = "2")]
     pub timeout_ms: u64,
     /// The content of the request; `None` if only newer builds know its kind.
-    #[prost(oneof = "AdminAsk", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 21, 22, 23, 24")]
-    pub ask: Option<AdminAsk>,
+    #[prost(oneof = "AdminOperation", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 21, 22, 23, 24")]
+    pub ask: Option<AdminOperation>,
 }
 
 /// The kinds of requests.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum AdminAsk {
+pub enum AdminOperation {
     /// Return the node's status.
     #[prost(message, tag = "3")]
     Status(()),
@@ -67,7 +67,7 @@ pub enum AdminAsk {
     Join(Join),
     /// List the holders of locks.
     #[prost(message, tag = "9")]
-    Locks(Wanted),
+    Locks(ListLocks),
     /// Take a lock away from its holder.
     #[prost(message, tag = "10")]
     Release(Release),
@@ -87,12 +87,12 @@ pub enum AdminAsk {
     /// Return a piece of that snapshot's file, from this offset on.
     #[prost(uint64, tag = "22")]
     Piece(u64),
-    /// The same as [`AdminAsk::Backup`] for a group besides the first one. Any node that has a copy of the group can be
-    /// asked.
+    /// The same as [`AdminOperation::Backup`] for a group besides the first one. Any node that has a copy of the group
+    /// can answer it.
     #[prost(message, tag = "23")]
     GroupBackup(GroupBackup),
     /// Return a piece of a group's snapshot. For each connection, a node keeps only the files of the most recent
-    /// [`AdminAsk::GroupBackup`] requests open.
+    /// [`AdminOperation::GroupBackup`] requests open.
     #[prost(message, tag = "24")]
     GroupPiece(GroupPiece),
 }
@@ -103,7 +103,7 @@ pub struct GroupBackup {
     /// The group.
     #[prost(uint64, tag = "1")]
     pub group: GroupId,
-    /// Whether the snapshot may be stale, as in [`AdminAsk::Backup`].
+    /// Whether the snapshot may be stale, as in [`AdminOperation::Backup`].
     #[prost(bool, tag = "2")]
     pub is_stale: bool,
 }
@@ -121,7 +121,7 @@ pub struct GroupPiece {
 
 /// Which holders of locks to list.
 #[derive(Clone, PartialEq, Message)]
-pub struct Wanted {
+pub struct ListLocks {
     /// The largest number of holders to list.
     #[prost(uint64, tag = "1")]
     pub most: u64,
@@ -187,46 +187,46 @@ pub enum Answer {
     /// The request was not carried out, or its outcome is unknown.
     #[prost(message, tag = "2")]
     Problem(Problem),
-    /// Answers [`AdminAsk::Status`].
+    /// Answers [`AdminOperation::Status`].
     #[prost(message, boxed, tag = "3")]
     Status(Box<Status>),
-    /// Answers [`AdminAsk::Members`].
+    /// Answers [`AdminOperation::Members`].
     #[prost(message, tag = "4")]
     Members(MemberList),
-    /// Answers [`AdminAsk::Snapshot`]: the snapshot of this index is durable.
+    /// Answers [`AdminOperation::Snapshot`]: the snapshot of this index is durable.
     #[prost(uint64, tag = "5")]
     Snapshot(u64),
-    /// Answers [`AdminAsk::TransferLeader`]: the node with this id now leads.
+    /// Answers [`AdminOperation::TransferLeader`]: the node with this id now leads.
     #[prost(uint64, tag = "6")]
-    Leads(NodeId),
-    /// Answers [`AdminAsk::Change`]: the changes have taken effect.
+    LeaderTransferred(NodeId),
+    /// Answers [`AdminOperation::Change`]: the changes have taken effect.
     #[prost(message, tag = "7")]
     Changed(Changed),
-    /// Answers [`AdminAsk::Join`]: the new node's id, and the addresses of the others.
+    /// Answers [`AdminOperation::Join`]: the new node's id, and the addresses of the others.
     #[prost(message, tag = "8")]
     Joined(Joined),
-    /// Answers [`AdminAsk::Locks`].
+    /// Answers [`AdminOperation::Locks`].
     #[prost(message, tag = "9")]
     Locks(LockList),
-    /// Answers [`AdminAsk::Release`]: the holder has lost the lock.
+    /// Answers [`AdminOperation::Release`]: the holder has lost the lock.
     #[prost(message, tag = "10")]
     Released(()),
-    /// Answers [`AdminAsk::Clients`].
+    /// Answers [`AdminOperation::Clients`].
     #[prost(message, tag = "11")]
     Clients(ClientList),
-    /// Answers [`AdminAsk::Groups`].
+    /// Answers [`AdminOperation::Groups`].
     #[prost(message, tag = "12")]
     Groups(GroupList),
-    /// Answers [`AdminAsk::Backup`]: the name of the snapshot's file, which includes its length and checksum.
+    /// Answers [`AdminOperation::Backup`]: the name of the snapshot's file, which includes its length and checksum.
     #[prost(message, tag = "21")]
     Backup(SnapshotName),
-    /// Answers [`AdminAsk::Piece`] and [`AdminAsk::GroupPiece`]: bytes of the file; empty after its end.
+    /// Answers [`AdminOperation::Piece`] and [`AdminOperation::GroupPiece`]: bytes of the file; empty after its end.
     #[prost(bytes = "vec", tag = "22")]
     Piece(Vec<u8>),
-    /// Answers [`AdminAsk::GroupBackup`].
+    /// Answers [`AdminOperation::GroupBackup`].
     #[prost(message, tag = "23")]
     GroupFile(GroupFile),
-    /// Answers [`AdminAsk::GroupBackup`]: the group was removed.
+    /// Answers [`AdminOperation::GroupBackup`]: the group was removed.
     #[prost(message, tag = "24")]
     GroupRemoved(()),
 }
@@ -288,7 +288,7 @@ impl LockList {
             let Holder { owner: holder, token, .. } = holder;
             ListedLock { name, holder, token, since_ns, waiting: waiting as u64, note }
         });
-        let locks = fitting(locks);
+        let locks = take_fitting(locks);
         Self { now_ns, is_cut: locks.len() < count || count >= most, locks }
     }
 
@@ -303,13 +303,13 @@ impl LockList {
 }
 
 /// Returns the longest prefix of `messages` that fits into an answer.
-pub(super) fn fitting<M: Message>(messages: impl IntoIterator<Item = M>) -> Vec<M> {
-    let mut left = LIST_BYTES_MAX;
-    let fitting = messages.into_iter().take_while(|message| {
-        left = left.saturating_sub(message.encoded_len() + OVERHEAD_BYTES);
-        left > 0
+pub(super) fn take_fitting<M: Message>(messages: impl IntoIterator<Item = M>) -> Vec<M> {
+    let mut remaining = LIST_BYTES_MAX;
+    let prefix = messages.into_iter().take_while(|message| {
+        remaining = remaining.saturating_sub(message.encoded_len() + OVERHEAD_BYTES);
+        remaining > 0
     });
-    fitting.collect()
+    prefix.collect()
 }
 
 /// Membership changes that have taken effect, or were in effect before.
@@ -566,15 +566,15 @@ pub fn decode_response(body: &[u8]) -> Result<Response, WireError> {
 
 fn encode(kind: FrameKind, message: &impl Message, bytes_max: usize) -> Result<Vec<u8>, WireError> {
     frame(PROTOCOL_VERSION, kind, 0, bytes_max, |buffer| {
-        let checked = checksum_ahead(buffer);
+        let start = reserve_checksum(buffer);
         message.encode_raw(buffer);
-        put_checksum(buffer, checked);
+        put_checksum(buffer, start);
     })
 }
 
 fn decode<M: Message + Default>(kind: FrameKind, body: &[u8]) -> Result<M, WireError> {
     let damaged = |problem: String| WireError::Body { kind, problem };
-    let bytes = checked(body).ok_or_else(|| damaged("its checksum is wrong".into()))?;
+    let bytes = verify_checksum(body).ok_or_else(|| damaged("its checksum is wrong".into()))?;
     M::decode(bytes).map_err(|error| damaged(error.to_string()))
 }
 
@@ -584,10 +584,10 @@ mod tests {
 
     use super::*;
     use crate::transport::admin::clients::{ClientConnection, ListedClient};
-    use crate::transport::admin::groups::{GroupAsk, GroupCopy, ListedGroup};
+    use crate::transport::admin::groups::{GroupCopy, GroupOperation, ListedGroup};
     use crate::transport::wire::HEADER_LEN;
 
-    fn behind_a_checksum(bytes: &[u8]) -> Vec<u8> {
+    fn with_checksum(bytes: &[u8]) -> Vec<u8> {
         let mut body = crc32fast::hash(bytes).to_le_bytes().to_vec();
         body.extend_from_slice(bytes);
         body
@@ -597,33 +597,32 @@ mod tests {
         proptest::collection::btree_map(".{0,10}", ".{0,10}", 0..4)
     }
 
-    fn ask() -> impl Strategy<Value = Option<AdminAsk>> {
+    fn ask() -> impl Strategy<Value = Option<AdminOperation>> {
         prop_oneof![
             Just(None),
-            Just(Some(AdminAsk::Status(()))),
-            Just(Some(AdminAsk::Members(()))),
-            Just(Some(AdminAsk::Snapshot(()))),
-            Just(Some(AdminAsk::Clients(()))),
-            any::<u64>().prop_map(|to| Some(AdminAsk::TransferLeader(to))),
-            (any::<u64>(), ".{0,20}", ".{0,20}").prop_map(|(after, kind, name)| Some(AdminAsk::Groups(ListGroups {
-                after,
-                kind,
-                name
-            }))),
+            Just(Some(AdminOperation::Status(()))),
+            Just(Some(AdminOperation::Members(()))),
+            Just(Some(AdminOperation::Snapshot(()))),
+            Just(Some(AdminOperation::Clients(()))),
+            any::<u64>().prop_map(|to| Some(AdminOperation::TransferLeader(to))),
+            (any::<u64>(), ".{0,20}", ".{0,20}")
+                .prop_map(|(after, kind, name)| Some(AdminOperation::Groups(ListGroups { after, kind, name }))),
             (".{0,20}", ".{0,20}", any::<u64>()).prop_map(|(kind, name, to)| {
-                Some(AdminAsk::InGroup(InGroup { kind, name, ask: Some(GroupAsk::TransferLeader(to)) }))
+                Some(AdminOperation::InGroup(InGroup { kind, name, ask: Some(GroupOperation::TransferLeader(to)) }))
             }),
-            any::<bool>().prop_map(|is_stale| Some(AdminAsk::Backup(is_stale))),
-            any::<u64>().prop_map(|offset| Some(AdminAsk::Piece(offset))),
+            any::<bool>().prop_map(|is_stale| Some(AdminOperation::Backup(is_stale))),
+            any::<u64>().prop_map(|offset| Some(AdminOperation::Piece(offset))),
             any::<(u64, bool)>()
-                .prop_map(|(group, is_stale)| Some(AdminAsk::GroupBackup(GroupBackup { group, is_stale }))),
-            any::<[u64; 2]>().prop_map(|[group, offset]| Some(AdminAsk::GroupPiece(GroupPiece { group, offset }))),
-            any::<Vec<u8>>().prop_map(|encoded| Some(AdminAsk::Change(MemberChanges { encoded }))),
-            (".{0,20}", any::<u64>()).prop_map(|(name, most)| Some(AdminAsk::Locks(Wanted { most, name }))),
-            (".{0,20}", any::<u64>(), any::<bool>())
-                .prop_map(|(name, token, with_others)| Some(AdminAsk::Release(Release { name, token, with_others }))),
+                .prop_map(|(group, is_stale)| Some(AdminOperation::GroupBackup(GroupBackup { group, is_stale }))),
+            any::<[u64; 2]>()
+                .prop_map(|[group, offset]| Some(AdminOperation::GroupPiece(GroupPiece { group, offset }))),
+            any::<Vec<u8>>().prop_map(|encoded| Some(AdminOperation::Change(MemberChanges { encoded }))),
+            (".{0,20}", any::<u64>()).prop_map(|(name, most)| Some(AdminOperation::Locks(ListLocks { most, name }))),
+            (".{0,20}", any::<u64>(), any::<bool>()).prop_map(|(name, token, with_others)| Some(
+                AdminOperation::Release(Release { name, token, with_others })
+            )),
             (".{0,20}", any::<[u8; 16]>(), ".{0,20}", texts()).prop_map(|(name, identity, address, metadata)| {
-                Some(AdminAsk::Join(Join { name, identity: identity.to_vec(), address, metadata }))
+                Some(AdminOperation::Join(Join { name, identity: identity.to_vec(), address, metadata }))
             }),
         ]
     }
@@ -674,7 +673,7 @@ mod tests {
             (any::<u64>(), any::<Vec<u8>>()).prop_map(|(group, piece)| {
                 Some(Answer::GroupFile(GroupFile { name: SnapshotName { group, ..SnapshotName::default() }, piece }))
             }),
-            any::<u64>().prop_map(|leader| Some(Answer::Leads(leader))),
+            any::<u64>().prop_map(|leader| Some(Answer::LeaderTransferred(leader))),
             Just(Some(Answer::Released(()))),
             (any::<[u64; 4]>(), ".{0,20}").prop_map(|([session, silent_ns, connected_ns, idle_ns], address)| {
                 let connection = Some(ClientConnection { address, connected_ns, idle_ns });
@@ -713,8 +712,8 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_answered_with_a_value_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-            for body in [bytes.clone(), behind_a_checksum(&bytes)] {
+        fn decoding_garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+            for body in [bytes.clone(), with_checksum(&bytes)] {
                 let _ = decode_request(&body);
                 let _ = decode_response(&body);
             }
@@ -731,7 +730,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_build_asks_has_a_number_to_answer_to() {
+    fn an_unknown_request_of_a_newer_build_keeps_its_number() {
         #[derive(Clone, PartialEq, Message)]
         struct Newer {
             #[prost(uint64, tag = "1")]
@@ -740,10 +739,7 @@ mod tests {
             ask: String,
         }
         let newer = Newer { number: 8, ask: "something else".into() }.encode_to_vec();
-        assert_eq!(
-            decode_request(&behind_a_checksum(&newer)),
-            Ok(AdminRequest { number: 8, ..AdminRequest::default() })
-        );
+        assert_eq!(decode_request(&with_checksum(&newer)), Ok(AdminRequest { number: 8, ..AdminRequest::default() }));
     }
 
     #[test]
@@ -762,8 +758,8 @@ mod tests {
     }
 
     #[test]
-    fn what_no_node_takes_is_not_sent() {
-        let ask = Some(AdminAsk::Change(MemberChanges { encoded: vec![0; REQUEST_BYTES_MAX] }));
+    fn an_oversized_request_is_not_encoded() {
+        let ask = Some(AdminOperation::Change(MemberChanges { encoded: vec![0; REQUEST_BYTES_MAX] }));
         assert!(matches!(
             encode_request(&AdminRequest { number: 1, timeout_ms: 1, ask }),
             Err(WireError::TooLong { .. })

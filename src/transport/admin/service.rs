@@ -14,7 +14,7 @@ use tokio::time::{sleep_until, timeout, Instant};
 
 use crate::measures::Limit;
 use crate::transport::admin::messages::{
-    decode_request, encode_response, AdminAsk, Answer, Problem, ProblemKind, Response, REQUEST_BYTES_MAX,
+    decode_request, encode_response, AdminOperation, Answer, Problem, ProblemKind, Response, REQUEST_BYTES_MAX,
 };
 use crate::transport::common::sockets::configure_for_files;
 use crate::transport::events::NetworkEvent;
@@ -28,11 +28,11 @@ use crate::transport::wire::{FrameKind, WireError};
 #[derive(Default)]
 pub(in crate::transport) struct Tools {
     /// The number of the last connection.
-    count: Cell<u64>,
+    last_connection_number: Cell<u64>,
     /// Oldest first.
     connected: RefCell<Vec<Entry>>,
     /// Notified when a tool has disconnected.
-    left: Notify,
+    disconnected: Notify,
 }
 
 struct Entry {
@@ -48,22 +48,22 @@ struct Tool {
     role: Role,
     /// The number of requests that were read and whose answers are not written yet.
     in_flight: Cell<usize>,
-    has_asked: Cell<bool>,
+    has_sent_request: Cell<bool>,
     /// The encoded answers that are not written yet, in order.
     answers: RefCell<VecDeque<Vec<u8>>>,
     /// Notified when there is an answer to write, or this node closes.
-    news: Notify,
+    wake_writer: Notify,
     /// Notified when an answer was written.
-    room: Notify,
+    answer_written: Notify,
     /// When the tool last sent a request, or an answer was written.
-    active: Cell<Instant>,
+    active_at: Cell<Instant>,
     closing: Cell<bool>,
 }
 
 /// Why a tool's connection ends.
 enum ToolEnd {
     /// The tool has disconnected or is idle, or this node closes.
-    Over(String),
+    Closed(String),
     /// The node refuses the tool, and sends the reason.
     Refused(Refusal),
 }
@@ -71,7 +71,7 @@ enum ToolEnd {
 impl From<FrameError> for ToolEnd {
     fn from(error: FrameError) -> Self {
         match error {
-            FrameError::Io(error) => Self::Over(error.to_string()),
+            FrameError::Io(error) => Self::Closed(error.to_string()),
             FrameError::Wire(error) => error.into(),
         }
     }
@@ -94,36 +94,36 @@ pub(in crate::transport) fn admit(
         return;
     }
     if !peers.services.tools.make_room(peers) {
-        peers.limits.reached(Limit::AdminConnections);
-        let many = peers.options.admin_connections_max;
+        peers.limits.record_refusal(Limit::AdminConnections);
+        let connections_max = peers.options.admin_connections_max;
         let refusal = Refusal::new(
             RefusalCode::Busy,
             format!(
-                "this node already serves {many} operators' tools (admin_connections): try again when one of them has its \
-                 answer"
+                "this node already serves {connections_max} operators' tools (admin_connections): try again when one \
+                 of them has its answer"
             ),
         );
-        peers.refused_tool(from, &refusal);
+        peers.log_tool_refusal(from, &refusal);
         // This task ends soon, because the time to send a refusal is limited.
         peers.tasks.spawn(async move { send_refusal(&mut stream, &refusal).await });
         return;
     }
     tracing::debug!(node = peers.me, %from, rights = ?handshake.rights, "an operator's tool is connected");
-    let number = peers.services.tools.count.get() + 1;
-    peers.services.tools.count.set(number);
+    let number = peers.services.tools.last_connection_number.get() + 1;
+    peers.services.tools.last_connection_number.set(number);
     let tool = Rc::new(Tool {
         number,
         version: handshake.version,
         role: handshake.hello.role,
         in_flight: Cell::new(0),
-        has_asked: Cell::new(false),
+        has_sent_request: Cell::new(false),
         answers: RefCell::default(),
-        news: Notify::new(),
-        room: Notify::new(),
-        active: Cell::new(Instant::now()),
+        wake_writer: Notify::new(),
+        answer_written: Notify::new(),
+        active_at: Cell::new(Instant::now()),
         closing: Cell::new(false),
     });
-    // The new task does not run before this one yields, so it is in the list before it ends.
+    // The new task cannot run until the current task yields, so it is in the list before it can end.
     if let Some(task) = peers.tasks.spawn(Rc::clone(&tool).run(Rc::clone(peers), stream)) {
         peers.services.tools.connected.borrow_mut().push(Entry { tool, task });
     }
@@ -131,7 +131,7 @@ pub(in crate::transport) fn admit(
 
 impl Tools {
     /// Makes room for another tool. If there are too many, this disconnects the oldest one without a pending request.
-    /// Returns `false` if all have one.
+    /// Returns `false` if every tool has a pending request.
     fn make_room(&self, peers: &Peers) -> bool {
         let mut connected = self.connected.borrow_mut();
         if connected.len() < peers.options.admin_connections_max.max(1) {
@@ -140,7 +140,7 @@ impl Tools {
         let Some(idle) = connected.iter().position(|entry| entry.tool.in_flight.get() == 0) else { return false };
         let entry = connected.remove(idle);
         entry.task.abort();
-        entry.tool.report_left(peers);
+        entry.tool.report_disconnect(peers);
         true
     }
 
@@ -154,24 +154,24 @@ impl Tools {
         });
         // The encoded `Problem` always fits into a frame.
         entry.tool.answers.borrow_mut().push_back(frame.unwrap_or_default());
-        entry.tool.news.notify_one();
+        entry.tool.wake_writer.notify_one();
     }
 
     /// Waits until all tools have read their answers, and disconnects them. Further requests are not read.
     pub async fn disconnect(&self) {
         for entry in self.connected.borrow().iter() {
             entry.tool.closing.set(true);
-            entry.tool.news.notify_one();
+            entry.tool.wake_writer.notify_one();
         }
         while !self.connected.borrow().is_empty() {
             // No other task runs between the check and the wait: all run on this thread.
-            self.left.notified().await;
+            self.disconnected.notified().await;
         }
     }
 
     fn remove(&self, number: u64) {
         self.connected.borrow_mut().retain(|entry| entry.tool.number != number);
-        self.left.notify_one();
+        self.disconnected.notify_one();
     }
 }
 
@@ -180,19 +180,19 @@ impl Tool {
         let (mut read, mut write) = split(&mut stream);
         let end = tokio::select! {
             end = self.read(&peers, &mut read) => end,
-            end = self.write(&mut write, peers.options.admin_idle) => end,
-            end = self.watch(peers.options.admin_idle) => end,
+            end = self.write(&mut write, peers.options.admin_idle_timeout) => end,
+            end = self.watch_idle(peers.options.admin_idle_timeout) => end,
         };
         if self.closing.get() {
             linger(&mut stream).await;
         }
         peers.services.tools.remove(self.number);
-        self.report_left(&peers);
+        self.report_disconnect(&peers);
         match end {
-            ToolEnd::Over(reason) => tracing::debug!(node = peers.me, %reason, "an operator's tool has left"),
+            ToolEnd::Closed(reason) => tracing::debug!(node = peers.me, %reason, "an operator's tool has left"),
             ToolEnd::Refused(refusal) => {
                 if let Ok(from) = stream.socket().peer_addr() {
-                    peers.refused_tool(from, &refusal);
+                    peers.log_tool_refusal(from, &refusal);
                 }
                 send_refusal(&mut stream, &refusal).await;
             }
@@ -200,46 +200,48 @@ impl Tool {
     }
 
     /// Reports to the driver that this tool needs no more answers.
-    fn report_left(&self, peers: &Peers) {
-        if self.has_asked.get() {
-            peers.events.push(NetworkEvent::ToolLeft { connection: self.number }, 0);
+    fn report_disconnect(&self, peers: &Peers) {
+        if self.has_sent_request.get() {
+            peers.events.push(NetworkEvent::ToolDisconnected { connection: self.number }, 0);
         }
     }
 
     async fn read(&self, peers: &Peers, from: &mut (impl AsyncRead + Unpin)) -> ToolEnd {
         loop {
-            match self.read_one(peers, from).await {
+            match self.read_request(peers, from).await {
                 Ok(()) => {}
                 Err(end) => return end,
             }
         }
     }
 
-    async fn read_one(&self, peers: &Peers, from: &mut (impl AsyncRead + Unpin)) -> Result<(), ToolEnd> {
+    async fn read_request(&self, peers: &Peers, from: &mut (impl AsyncRead + Unpin)) -> Result<(), ToolEnd> {
         let options = &peers.options;
         while self.closing.get() || self.in_flight.get() >= options.admin_in_flight_max.max(1) {
-            self.room.notified().await;
+            self.answer_written.notified().await;
         }
-        peers.events.room(options.unread_bytes_max).await;
+        peers.events.wait_for_capacity(options.unread_bytes_max).await;
         let mut body = Vec::new();
         let limit = options.admin_request_bytes_max.min(REQUEST_BYTES_MAX);
         let header = read_frame(from, self.version, limit, &mut body).await?;
         match header.kind {
             FrameKind::AdminRequest => {}
-            FrameKind::Goodbye | FrameKind::Refuse => return Err(ToolEnd::Over("it has closed the connection".into())),
+            FrameKind::Goodbye | FrameKind::Refuse => {
+                return Err(ToolEnd::Closed("it has closed the connection".into()))
+            }
             other => return Err(WireError::Unexpected(other).into()),
         }
         let mut request = decode_request(&body)?;
-        if self.role == Role::Join && !matches!(request.ask, Some(AdminAsk::Join(_))) {
+        if self.role == Role::Join && !matches!(request.ask, Some(AdminOperation::Join(_))) {
             let reason = "a connection for joining the cluster accepts no other request";
             return Err(ToolEnd::Refused(Refusal::new(RefusalCode::Role, reason)));
         }
-        let most = u64::try_from(options.admin_timeout_max.as_millis()).unwrap_or(u64::MAX);
-        request.timeout_ms = request.timeout_ms.min(most);
-        self.active.set(Instant::now());
+        let timeout_max_ms = u64::try_from(options.admin_timeout_max.as_millis()).unwrap_or(u64::MAX);
+        request.timeout_ms = request.timeout_ms.min(timeout_max_ms);
+        self.active_at.set(Instant::now());
         self.in_flight.set(self.in_flight.get() + 1);
-        self.has_asked.set(true);
-        peers.events.push(NetworkEvent::Asked { connection: self.number, request }, body.len());
+        self.has_sent_request.set(true);
+        peers.events.push(NetworkEvent::ToolRequest { connection: self.number, request }, body.len());
         Ok(())
     }
 
@@ -247,19 +249,19 @@ impl Tool {
         loop {
             let Some(frame) = self.next_answer() else {
                 if self.closing.get() {
-                    return ToolEnd::Over("this node closes".into());
+                    return ToolEnd::Closed("this node closes".into());
                 }
-                self.news.notified().await;
+                self.wake_writer.notified().await;
                 continue;
             };
             match timeout(limit, send(to, &frame)).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => return ToolEnd::Over(error.to_string()),
-                Err(_) => return ToolEnd::Over(format!("it did not read its answers for {limit:?}")),
+                Ok(Err(error)) => return ToolEnd::Closed(error.to_string()),
+                Err(_) => return ToolEnd::Closed(format!("it did not read its answers for {limit:?}")),
             }
-            self.active.set(Instant::now());
+            self.active_at.set(Instant::now());
             self.in_flight.set(self.in_flight.get().saturating_sub(1));
-            self.room.notify_one();
+            self.answer_written.notify_one();
         }
     }
 
@@ -269,13 +271,13 @@ impl Tool {
 
     /// Returns when the tool has no pending request and has sent none for `idle`. A request that has arrived only in
     /// part does not count.
-    async fn watch(&self, idle: Duration) -> ToolEnd {
+    async fn watch_idle(&self, idle: Duration) -> ToolEnd {
         loop {
-            sleep_until(self.active.get() + idle).await;
+            sleep_until(self.active_at.get() + idle).await;
             if self.in_flight.get() > 0 {
-                self.active.set(Instant::now());
-            } else if self.active.get().elapsed() >= idle {
-                return ToolEnd::Over(format!("it asked nothing for {idle:?}"));
+                self.active_at.set(Instant::now());
+            } else if self.active_at.get().elapsed() >= idle {
+                return ToolEnd::Closed(format!("it asked nothing for {idle:?}"));
             }
         }
     }

@@ -2,25 +2,25 @@
 
 use crate::engine::command::Command;
 use crate::engine::coordination::{ClaimAnswer, Holder, Tick};
-use crate::engine::Applied;
+use crate::engine::AppliedCommand;
 use crate::transport::client::messages::put;
 use crate::transport::wire::{put_each, put_string, Fields};
 
-/// Applied commands in log order, and the index up to which the list is complete. `Err` means that the first commands
-/// are compacted, and has the index after which commands can still be read.
-pub type Range = Result<(Vec<Applied>, u64), u64>;
+/// Applied commands in log order, and the index up to which the list is complete. `Err` means that the first requested
+/// commands were compacted. It contains the index after which commands can still be read.
+pub type CommandRange = Result<(Vec<AppliedCommand>, u64), u64>;
 
 const COMPACTED: u8 = 0;
 const COMPLETE: u8 = 1;
 
-/// Encodes the answer to [`ClientAsk::Range`](crate::transport::client::messages::ClientAsk::Range).
-pub fn encode_range(range: &Range) -> Vec<u8> {
+/// Encodes the answer to [`ClientRead::Range`](crate::transport::client::messages::ClientRead::Range).
+pub fn encode_range(range: &CommandRange) -> Vec<u8> {
     let mut buffer = Vec::new();
     match range {
         Err(begin) => put(&mut buffer, COMPACTED, &[*begin]),
         Ok((entries, through)) => {
             put(&mut buffer, COMPLETE, &[*through]);
-            for Applied { index, term, command, .. } in entries {
+            for AppliedCommand { index, term, command, .. } in entries {
                 put_each(&mut buffer, [index, term]);
                 put_string(&mut buffer, command.as_bytes());
             }
@@ -30,7 +30,7 @@ pub fn encode_range(range: &Range) -> Vec<u8> {
 }
 
 /// Decodes what [`encode_range`] has encoded; `None` if it is damaged.
-pub fn decode_range(bytes: &[u8]) -> Option<Range> {
+pub fn decode_range(bytes: &[u8]) -> Option<CommandRange> {
     let mut fields = Fields { rest: bytes };
     let (tag, index) = (fields.u8()?, fields.u64()?);
     match tag {
@@ -42,7 +42,7 @@ pub fn decode_range(bytes: &[u8]) -> Option<Range> {
     while !fields.rest.is_empty() {
         let (index, term) = (fields.u64()?, fields.u64()?);
         let command = Command::from_bytes(fields.string()?.to_vec()).ok()?;
-        entries.push(Applied { index, term, command, token: None });
+        entries.push(AppliedCommand { index, term, command, token: None });
     }
     Some(Ok((entries, index)))
 }
@@ -56,8 +56,8 @@ const TICK: u8 = 5;
 const GROUP: u8 = 6;
 
 /// Encodes the outcome of a command about locks, ticks or groups, and the answers to
-/// [`ClientAsk::WatchClaim`](crate::transport::client::messages::ClientAsk::WatchClaim) and
-/// [`ClientAsk::WatchHolders`](crate::transport::client::messages::ClientAsk::WatchHolders).
+/// [`ClientRead::WatchClaim`](crate::transport::client::messages::ClientRead::WatchClaim) and
+/// [`ClientRead::WatchHolders`](crate::transport::client::messages::ClientRead::WatchHolders).
 pub fn encode_claims(answer: &ClaimAnswer) -> Vec<u8> {
     let mut buffer = Vec::new();
     match answer {
@@ -67,7 +67,7 @@ pub fn encode_claims(answer: &ClaimAnswer) -> Vec<u8> {
         // Never sent in this form: the node reports a new session with `Reply::Open`.
         ClaimAnswer::Session(_) => buffer.push(DONE),
         ClaimAnswer::Group(group) => put(&mut buffer, GROUP, &[*group]),
-        ClaimAnswer::Lapsed => buffer.push(LAPSED),
+        ClaimAnswer::NotHeld => buffer.push(LAPSED),
         ClaimAnswer::Holders(holders) => {
             buffer.push(HOLDERS);
             for Holder { owner, claim, token } in holders {
@@ -89,7 +89,7 @@ pub fn decode_claims(bytes: &[u8]) -> Option<ClaimAnswer> {
         DONE => ClaimAnswer::Done,
         HOLDS => ClaimAnswer::Holds(fields.u64()?),
         WAITS => ClaimAnswer::Waits,
-        LAPSED => ClaimAnswer::Lapsed,
+        LAPSED => ClaimAnswer::NotHeld,
         GROUP => ClaimAnswer::Group(fields.u64()?),
         HOLDERS => {
             let mut holders = Vec::new();
@@ -120,7 +120,7 @@ mod tests {
             Just(ClaimAnswer::Done),
             any::<u64>().prop_map(ClaimAnswer::Holds),
             Just(ClaimAnswer::Waits),
-            Just(ClaimAnswer::Lapsed),
+            Just(ClaimAnswer::NotHeld),
             proptest::collection::vec(holder, 0..4).prop_map(ClaimAnswer::Holders),
             any::<([u64; 3], bool, bool)>().prop_map(|([at_ns, token, now_ns], is_done, is_claimed)| {
                 ClaimAnswer::Tick { tick: Tick { at_ns, token, is_done }, now_ns, is_claimed }
@@ -137,7 +137,7 @@ mod tests {
         #[test]
         fn ranges_survive_the_round_trip(payloads in any::<Vec<(u64, u64, Vec<u8>)>>(), through in any::<u64>()) {
             let entries = payloads.iter().map(|(index, term, payload)| {
-                Applied { index: *index, term: *term, command: Command::new(payload), token: None }
+                AppliedCommand { index: *index, term: *term, command: Command::new(payload), token: None }
             });
             let encoded = encode_range(&Ok((entries.collect(), through)));
             let Some(Ok((read, complete))) = decode_range(&encoded) else {
@@ -150,7 +150,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_answered_with_a_value_or_nothing(bytes in any::<Vec<u8>>()) {
+        fn decoding_garbage_never_panics(bytes in any::<Vec<u8>>()) {
             let _ = decode_claims(&bytes);
             let _ = decode_range(&bytes);
         }

@@ -19,7 +19,7 @@ use crate::transport::handshake::RefusalCode;
 use crate::transport::tls::certificate;
 use crate::transport::tls::secure::{self, TlsHandshakeError};
 use crate::transport::tls::stream;
-use crate::transport::tls::{Files, TlsError};
+use crate::transport::tls::{TlsError, TlsFiles};
 use crate::transport::wire::FrameKind;
 
 /// The address at which a node serves clients.
@@ -42,7 +42,7 @@ impl fmt::Display for Address {
 
 /// Settings of a client's connections.
 #[derive(Clone, Debug)]
-pub struct Dialling {
+pub struct ClientDialer {
     /// The cluster's name. A node of another cluster refuses the client.
     pub cluster: String,
     /// The timeout of a name lookup, and of connecting to an address.
@@ -52,13 +52,13 @@ pub struct Dialling {
     /// A connection is closed if the node has sent nothing, or its machine has acknowledged nothing, for this long.
     pub silence_timeout: Duration,
     /// The certificate files for TCP connections. They are read again for each connection.
-    pub tls: Option<Files>,
+    pub tls: Option<TlsFiles>,
     /// Whether a node on this machine may close the client's session when the client's process has exited (rule L3).
-    pub sends_mark: bool,
+    pub sends_process_mark: bool,
 }
 
 /// A connection to a node.
-pub struct Reached {
+pub struct HostConnection {
     /// The node.
     pub host: NodeId,
     /// The node's socket address; a placeholder for a Unix socket.
@@ -71,13 +71,13 @@ pub struct Reached {
 
 /// Why a client could not connect.
 #[derive(Debug, thiserror::Error)]
-pub enum Unreached {
+pub enum ConnectError {
     /// The connection failed.
     #[error("{0}")]
     Io(#[from] io::Error),
     /// A step took too long.
     #[error("{0} took longer than {1:?}")]
-    Slow(&'static str, Duration),
+    TimedOut(&'static str, Duration),
     /// The handshake failed.
     #[error("{0}")]
     Handshake(#[from] ClientHandshakeError),
@@ -86,8 +86,8 @@ pub enum Unreached {
     Tls(#[from] TlsError),
 }
 
-impl Unreached {
-    /// Whether the client probably has wrong arguments.
+impl ConnectError {
+    /// Whether the error probably comes from a wrong configuration of the client.
     pub fn is_misconfiguration(&self) -> bool {
         use ClientHandshakeError::{ByThem, ByUs};
         if matches!(self, Self::Tls(_)) {
@@ -101,13 +101,13 @@ impl Unreached {
     }
 }
 
-impl Dialling {
+impl ClientDialer {
     /// Settings for the cluster of this name, with default timeouts.
-    pub fn to(cluster: String, tls: Option<Files>) -> Self {
+    pub fn new(cluster: String, tls: Option<TlsFiles>) -> Self {
         Self {
             cluster,
             tls,
-            sends_mark: false,
+            sends_process_mark: false,
             connect_timeout: Duration::from_secs(2),
             handshake_timeout: Duration::from_secs(2),
             silence_timeout: Duration::from_secs(5),
@@ -118,20 +118,20 @@ impl Dialling {
     ///
     /// # Errors
     /// The connection or the handshake failed.
-    pub async fn dial(&self, address: &Address) -> Result<Reached, Unreached> {
+    pub async fn dial(&self, address: &Address) -> Result<HostConnection, ConnectError> {
         let name = match address {
             Address::Unix(path) => {
-                let stream = within("connecting", self.connect_timeout, UnixStream::connect(path)).await?;
+                let stream = with_timeout("connecting", self.connect_timeout, UnixStream::connect(path)).await?;
                 inherited::mark(&stream);
                 return self.handshake(stream, (Ipv4Addr::UNSPECIFIED, 0).into()).await;
             }
             Address::Tcp(name) => name,
         };
-        let endpoints = within("looking it up", self.connect_timeout, tokio::net::lookup_host(name)).await?;
-        let mut last = Unreached::Io(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
+        let endpoints = with_timeout("looking it up", self.connect_timeout, tokio::net::lookup_host(name)).await?;
+        let mut last_error = ConnectError::Io(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
         for endpoint in endpoints {
             let reached = async {
-                let stream = within("connecting", self.connect_timeout, connect(endpoint)).await?;
+                let stream = with_timeout("connecting", self.connect_timeout, connect(endpoint)).await?;
                 configure(&stream, self.silence_timeout)?;
                 match &self.tls {
                     Some(files) => self.handshake(self.encrypt(stream, files, name).await?, endpoint).await,
@@ -141,29 +141,29 @@ impl Dialling {
             match reached.await {
                 Ok(reached) => return Ok(reached),
                 // Keep the earlier error: a misconfiguration says more than a failure at another IP address.
-                Err(_) if last.is_misconfiguration() => {}
-                Err(error) => last = error,
+                Err(_) if last_error.is_misconfiguration() => {}
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     async fn encrypt(
         &self,
         stream: TcpStream,
-        files: &Files,
+        files: &TlsFiles,
         address: &str,
-    ) -> Result<stream::MaybeTlsStream, Unreached> {
+    ) -> Result<stream::MaybeTlsStream, ConnectError> {
         let files = files.clone();
         let config = tokio::task::spawn_blocking(move || files.client()).await.map_err(io::Error::other)??;
-        let name = certificate::name_of(address).map_err(ClientHandshakeError::ByUs)?;
+        let name = certificate::server_name_of(address).map_err(ClientHandshakeError::ByUs)?;
         let stream = timeout(self.handshake_timeout, secure::dial_with(config, stream, name))
             .await
-            .map_err(|_| Unreached::Slow("the TLS handshake", self.handshake_timeout))?
+            .map_err(|_| ConnectError::TimedOut("the TLS handshake", self.handshake_timeout))?
             .map_err(|error| match error {
                 TlsHandshakeError::ByUs(refusal) => ClientHandshakeError::ByUs(refusal).into(),
                 TlsHandshakeError::ByThem(refusal) => ClientHandshakeError::ByThem(refusal).into(),
-                TlsHandshakeError::Io(error) => Unreached::Io(error),
+                TlsHandshakeError::Io(error) => ConnectError::Io(error),
             })?;
         certificate::check_node(stream.certificate(), address).map_err(ClientHandshakeError::ByUs)?;
         Ok(stream)
@@ -173,18 +173,23 @@ impl Dialling {
         &self,
         mut stream: impl ClientStream + 'static,
         endpoint: SocketAddr,
-    ) -> Result<Reached, Unreached> {
-        let handshake = handshake_with_host(&mut stream, &self.cluster, self.sends_mark);
-        let (hello, version) = within("the handshake", self.handshake_timeout, handshake).await?;
+    ) -> Result<HostConnection, ConnectError> {
+        let handshake = handshake_with_host(&mut stream, &self.cluster, self.sends_process_mark);
+        let (hello, version) = with_timeout("the handshake", self.handshake_timeout, handshake).await?;
         let (host, serves_groups) = (hello.from, hello.serves_groups);
-        Ok(Reached { host, endpoint, serves_groups, duplex: Duplex::new(stream, version, FrameKind::ClientRequest) })
+        Ok(HostConnection {
+            host,
+            endpoint,
+            serves_groups,
+            duplex: Duplex::new(stream, version, FrameKind::ClientRequest),
+        })
     }
 }
 
-async fn within<T, E: Into<Unreached>>(
-    what: &'static str,
+async fn with_timeout<T, E: Into<ConnectError>>(
+    step: &'static str,
     limit: Duration,
     work: impl Future<Output = Result<T, E>>,
-) -> Result<T, Unreached> {
-    timeout(limit, work).await.map_err(|_| Unreached::Slow(what, limit))?.map_err(E::into)
+) -> Result<T, ConnectError> {
+    timeout(limit, work).await.map_err(|_| ConnectError::TimedOut(step, limit))?.map_err(E::into)
 }

@@ -20,10 +20,10 @@ use crate::transport::wire::{begin, end, FrameKind, Header, WireError};
 pub const FRAME_BYTES_SOFT_MAX: usize = 256 << 10;
 
 /// The free space in the buffer for the first read.
-const ROOM_BYTES_MIN: usize = 8 << 10;
+const READ_BYTES_MIN: usize = 8 << 10;
 
 /// The upper limit of the free space for a read. The space doubles when a read fills it.
-const ROOM_BYTES_MAX: usize = 256 << 10;
+const READ_BYTES_MAX: usize = 256 << 10;
 
 /// A stream that carries a connection.
 pub trait ClientStream: AsyncRead + AsyncWrite + Unpin {}
@@ -37,14 +37,14 @@ pub struct Duplex {
     /// The kind of the frames that are written.
     kind: FrameKind,
     /// This round's frames.
-    round: Vec<u8>,
+    write_buffer: Vec<u8>,
     /// Where the last frame begins, if it can still take messages.
-    open: Option<usize>,
-    /// What the stream has not taken yet.
+    open_frame_start: Option<usize>,
+    /// Bytes of earlier rounds that the stream has not accepted yet.
     backlog: Backlog,
-    read: ReadBuffer,
+    read_buffer: ReadBuffer,
     /// The free space for the next read.
-    room: usize,
+    read_bytes: usize,
 }
 
 impl Duplex {
@@ -54,22 +54,22 @@ impl Duplex {
             stream: Box::new(stream),
             version,
             kind,
-            round: Vec::new(),
-            open: None,
+            write_buffer: Vec::new(),
+            open_frame_start: None,
             backlog: Backlog::default(),
-            read: ReadBuffer::default(),
-            room: ROOM_BYTES_MIN,
+            read_buffer: ReadBuffer::default(),
+            read_bytes: READ_BYTES_MIN,
         }
     }
 
     /// Appends a message to this round's frames. Returns `true` for the first one of a round.
     pub fn put(&mut self, put: impl FnOnce(&mut Vec<u8>)) -> bool {
-        let is_first = self.round.is_empty();
-        if self.open.is_none() {
-            self.open = Some(begin(&mut self.round, self.version, self.kind, 0));
+        let is_first = self.write_buffer.is_empty();
+        if self.open_frame_start.is_none() {
+            self.open_frame_start = Some(begin(&mut self.write_buffer, self.version, self.kind, 0));
         }
-        put(&mut self.round);
-        if self.open.is_some_and(|start| self.round.len() - start > FRAME_BYTES_SOFT_MAX) {
+        put(&mut self.write_buffer);
+        if self.open_frame_start.is_some_and(|start| self.write_buffer.len() - start > FRAME_BYTES_SOFT_MAX) {
             self.close_frame();
         }
         is_first
@@ -77,9 +77,9 @@ impl Duplex {
 
     /// Completes the last frame: the next message starts a new one.
     pub fn close_frame(&mut self) {
-        if let Some(start) = self.open.take() {
+        if let Some(start) = self.open_frame_start.take() {
             // The caller of `put` limits the size of a message.
-            let _ = end(&mut self.round, start, u32::MAX as usize);
+            let _ = end(&mut self.write_buffer, start, u32::MAX as usize);
         }
     }
 
@@ -90,10 +90,10 @@ impl Duplex {
 
     /// Bytes that the stream has not taken yet.
     pub fn unsent_bytes(&self) -> usize {
-        self.backlog.bytes() + self.round.len()
+        self.backlog.bytes() + self.write_buffer.len()
     }
 
-    /// Writes what the stream takes of this round's frames without waiting. Returns `false` if something is left for
+    /// Writes as much of this round's frames as the stream accepts without waiting. Returns `false` if data is left for
     /// [`Self::poll_write`].
     ///
     /// # Errors
@@ -114,35 +114,35 @@ impl Duplex {
                 Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(count) => self.backlog.advance(count),
                 Poll::Pending => {
-                    self.backlog.push(&mut self.round, 0);
+                    self.backlog.push(&mut self.write_buffer, 0);
                     return Poll::Pending;
                 }
             }
         }
-        while let Some(rest) = self.round.get(written..).filter(|rest| !rest.is_empty()) {
+        while let Some(rest) = self.write_buffer.get(written..).filter(|rest| !rest.is_empty()) {
             match Pin::new(&mut self.stream).poll_write(context, rest)? {
                 Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(count) => written += count,
                 Poll::Pending => {
-                    self.backlog.push(&mut self.round, written);
+                    self.backlog.push(&mut self.write_buffer, written);
                     return Poll::Pending;
                 }
             }
         }
-        self.round.clear();
-        free_if_large(&mut self.round);
+        self.write_buffer.clear();
+        free_if_large(&mut self.write_buffer);
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
     /// Reads what has arrived. Returns the number of bytes, 0 at the end of the stream. [`Self::next_frame`] returns
     /// the frames.
     pub fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        self.read.make_room(self.room);
-        let buffer = &mut self.read.bytes;
-        let room = buffer.capacity() - buffer.len();
+        self.read_buffer.make_room(self.read_bytes);
+        let buffer = &mut self.read_buffer.bytes;
+        let free_bytes = buffer.capacity() - buffer.len();
         let polled = pin!(self.stream.read_buf(buffer)).poll(context);
-        if matches!(&polled, Poll::Ready(Ok(count)) if *count == room) {
-            self.room = (self.room * 2).min(ROOM_BYTES_MAX);
+        if matches!(&polled, Poll::Ready(Ok(count)) if *count == free_bytes) {
+            self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
         }
         polled
     }
@@ -152,13 +152,13 @@ impl Duplex {
     /// # Errors
     /// The data is not a frame, or its body is longer than `body_bytes_max`.
     pub fn next_frame(&mut self, body_bytes_max: usize) -> Result<Option<(Header, &[u8])>, WireError> {
-        self.read.next_frame(self.version, body_bytes_max)
+        self.read_buffer.next_frame(self.version, body_bytes_max)
     }
 
     /// Appends a Refuse frame, with the reason why this side closes the connection.
     pub fn refuse(&mut self, refusal: &Refusal) {
         self.close_frame();
-        self.round.extend_from_slice(&encode_refusal(refusal));
+        self.write_buffer.extend_from_slice(&encode_refusal(refusal));
     }
 
     /// Announces the end of the stream. Ready when the other side has closed. If there is unread input, closing first
@@ -168,7 +168,7 @@ impl Duplex {
             return Poll::Pending;
         }
         loop {
-            self.read.bytes.clear();
+            self.read_buffer.bytes.clear();
             match self.poll_read(context)? {
                 Poll::Ready(0) => return Poll::Ready(Ok(())),
                 Poll::Ready(_) => {}

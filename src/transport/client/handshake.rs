@@ -51,7 +51,7 @@ pub async fn handshake_with_host(
     sends_mark: bool,
 ) -> Result<(Hello, u8), ClientHandshakeError> {
     let own = sends_mark.then(OwnMark::new).flatten();
-    let ours = Hello { process: own.as_ref().map(|own| own.mark), ..Hello::of_no_node(cluster, Role::Client) };
+    let ours = Hello { process: own.as_ref().map(|own| own.mark), ..Hello::for_non_node(cluster, Role::Client) };
     send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(ours))?).await?;
     let (kind, body) = read_handshake(stream).await?;
     let offer = decode_answer(kind, &body)?.map_err(ClientHandshakeError::ByThem)?;

@@ -10,7 +10,7 @@
 
 use crate::engine::command;
 use crate::engine::coordination::ClaimId;
-use crate::engine::{GroupId, NodeId, Until};
+use crate::engine::{GroupId, NodeId, WatchUntil};
 use crate::transport::client::duplex::FRAME_BYTES_SOFT_MAX;
 use crate::transport::wire::{put_each, put_string, put_words, Fields, FrameKind, WireError};
 
@@ -75,7 +75,7 @@ pub enum ClientRequest<'a> {
         /// Milliseconds until the client gives up; `u64::MAX` for never.
         timeout_ms: u64,
         /// The read.
-        ask: ClientAsk<'a>,
+        ask: ClientRead<'a>,
     },
     /// Cancels a call: the host does not answer it any more.
     Cancel {
@@ -90,11 +90,11 @@ pub enum ClientRequest<'a> {
 
 /// The kinds of reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClientAsk<'a> {
+pub enum ClientRead<'a> {
     /// Answered once the host's application has applied everything that was committed before this request.
     Barrier,
     /// Applied commands after the index `after`, about `max_bytes` of them. The answer is a
-    /// [`crate::transport::client::answers::Range`].
+    /// [`crate::transport::client::answers::CommandRange`].
     Range {
         /// The range begins after this index.
         after: u64,
@@ -107,7 +107,7 @@ pub enum ClientAsk<'a> {
         /// The claim.
         claim: ClaimId,
         /// What to wait for. The claim's end always ends the wait.
-        until: Until,
+        until: WatchUntil,
     },
     /// Answered when the holders of a lock have changed. [`crate::transport::client::answers::encode_claims`] encodes
     /// the answer.
@@ -175,7 +175,7 @@ pub enum Reply<'a> {
     Refused {
         /// The proposal's number.
         number: u64,
-        /// Whether it is certain that this host's copy of the command never enters the log. An earlier host may still
+        /// Whether it is certain that the command never enters the log through this host. An earlier host may still
         /// have proposed the same command.
         is_unsent: bool,
         /// The reason, and what to do.
@@ -195,7 +195,7 @@ pub enum Reply<'a> {
         /// The call's number.
         call: u64,
         /// The kind of failure.
-        problem: Problem,
+        problem: ReadFailure,
         /// The reason, and what to do.
         reason: &'a str,
     },
@@ -212,11 +212,11 @@ pub enum Reply<'a> {
         address: &'a str,
     },
     /// The host is closing: the client should connect to another one now.
-    Parting,
+    HostClosing,
     /// Answers [`ClientRequest::OpenGroup`]: this host cannot serve the group.
     NoGroup {
-        /// [`Problem::Elsewhere`] if another host may serve it, otherwise [`Problem::Refused`].
-        problem: Problem,
+        /// [`ReadFailure::Elsewhere`] if another host may serve it, otherwise [`ReadFailure::Refused`].
+        problem: ReadFailure,
         /// The reason, and what to do.
         reason: &'a str,
         /// The addresses of nodes that have the group, one per line.
@@ -227,7 +227,7 @@ pub enum Reply<'a> {
 /// Why a read failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(u8)]
-pub enum Problem {
+pub enum ReadFailure {
     /// It was not answered in time.
     TimedOut = 1,
     /// No other host would answer it either.
@@ -262,26 +262,26 @@ mod tag {
     pub const FAILED: u8 = 135;
     pub const APPLIED: u8 = 136;
     pub const LEADERSHIP: u8 = 137;
-    pub const PARTING: u8 = 138;
+    pub const HOST_CLOSING: u8 = 138;
     pub const NO_GROUP: u8 = 139;
 }
 
 impl ClientRequest<'_> {
-    /// An upper bound for the bytes that it takes in a frame.
+    /// An upper bound for the message's size in a frame, in bytes.
     pub fn size(&self) -> usize {
         const FIXED: usize = 64;
         FIXED
             + match self {
-                Self::Propose { payload, .. } | Self::Ask { ask: ClientAsk::Query { payload, .. }, .. } => {
+                Self::Propose { payload, .. } | Self::Ask { ask: ClientRead::Query { payload, .. }, .. } => {
                     payload.len()
                 }
-                Self::Ask { ask: ClientAsk::WatchHolders { name, seen }, .. } => name.len() + 8 * seen.len(),
-                Self::Ask { ask: ClientAsk::Locks { name, .. }, .. } => name.len(),
+                Self::Ask { ask: ClientRead::WatchHolders { name, seen }, .. } => name.len() + 8 * seen.len(),
+                Self::Ask { ask: ClientRead::Locks { name, .. }, .. } => name.len(),
                 _ => 0,
             }
     }
 
-    /// Appends it to the body of a ClientRequest frame.
+    /// Appends the message to the body of a ClientRequest frame.
     pub fn put(&self, buffer: &mut Vec<u8>) {
         match self {
             Self::Open { session, ttl_ns } => put(buffer, tag::OPEN, &[*session, *ttl_ns]),
@@ -300,14 +300,14 @@ impl ClientRequest<'_> {
     }
 }
 
-impl ClientAsk<'_> {
+impl ClientRead<'_> {
     fn put(&self, buffer: &mut Vec<u8>, call: u64, timeout_ms: u64) {
         match self {
             Self::Barrier => put(buffer, tag::BARRIER, &[call, timeout_ms]),
             Self::Range { after, max_bytes } => put(buffer, tag::RANGE, &[call, timeout_ms, *after, *max_bytes]),
             Self::WatchClaim { claim, until } => {
                 put(buffer, tag::WATCH_CLAIM, &[call, timeout_ms, *claim]);
-                buffer.push(u8::from(*until == Until::Gone));
+                buffer.push(u8::from(*until == WatchUntil::Ended));
             }
             Self::WatchHolders { name, seen } => {
                 put(buffer, tag::WATCH_HOLDERS, &[call, timeout_ms]);
@@ -329,7 +329,7 @@ impl ClientAsk<'_> {
 }
 
 impl Reply<'_> {
-    /// Appends it to the body of a ClientAnswer frame.
+    /// Appends the message to the body of a ClientAnswer frame.
     pub fn put(&self, buffer: &mut Vec<u8>) {
         match self {
             Self::Open { session, applied, payload_bytes_max } => {
@@ -360,7 +360,7 @@ impl Reply<'_> {
                 put(buffer, tag::LEADERSHIP, &[*term, *leader]);
                 put_string(buffer, address.as_bytes());
             }
-            Self::Parting => buffer.push(tag::PARTING),
+            Self::HostClosing => buffer.push(tag::HOST_CLOSING),
             Self::NoGroup { problem, reason, addresses } => {
                 buffer.extend_from_slice(&[tag::NO_GROUP, *problem as u8]);
                 put_string(buffer, reason.as_bytes());
@@ -369,7 +369,7 @@ impl Reply<'_> {
         }
     }
 
-    /// An upper bound for the bytes that it takes in a frame.
+    /// An upper bound for the message's size in a frame, in bytes.
     pub fn size(&self) -> usize {
         ANSWER_FIXED_BYTES
             + match self {
@@ -391,32 +391,32 @@ pub(super) fn put(buffer: &mut Vec<u8>, tag: u8, words: &[u64]) {
 
 /// Decodes the body of a ClientRequest frame. The first error ends the messages.
 pub fn read_requests(body: &[u8]) -> impl Iterator<Item = Result<ClientRequest<'_>, WireError>> {
-    read(FrameKind::ClientRequest, body, take_request)
+    read(FrameKind::ClientRequest, body, decode_request)
 }
 
 /// Decodes the body of a ClientAnswer frame. The first error ends the messages.
 pub fn read_answers(body: &[u8]) -> impl Iterator<Item = Result<Reply<'_>, WireError>> {
-    read(FrameKind::ClientAnswer, body, take_answer)
+    read(FrameKind::ClientAnswer, body, decode_answer)
 }
 
 fn read<'a, M: 'a>(
     kind: FrameKind,
     body: &'a [u8],
-    take: impl Fn(&mut Fields<'a>) -> Option<M> + 'a,
+    decode: impl Fn(&mut Fields<'a>) -> Option<M> + 'a,
 ) -> impl Iterator<Item = Result<M, WireError>> + 'a {
     let mut fields = Fields { rest: body };
     std::iter::from_fn(move || {
         if fields.rest.is_empty() {
             return None;
         }
-        Some(take(&mut fields).ok_or_else(|| {
+        Some(decode(&mut fields).ok_or_else(|| {
             fields.rest = &[];
             WireError::Body { kind, problem: "one of its messages is unknown or cut off".into() }
         }))
     })
 }
 
-fn take_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
+fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
     let tag = fields.u8()?;
     let (call, timeout_ms) = match tag {
         tag::OPEN => return Some(ClientRequest::Open { session: fields.u64()?, ttl_ns: fields.u64()? }),
@@ -429,10 +429,10 @@ fn take_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
         }
         tag::ANSWERED_BELOW => return Some(ClientRequest::AnsweredBelow(fields.u64()?)),
         tag::PROPOSE => {
-            let (number, kind) = (fields.u64()?, proposable(fields.u8()?)?);
+            let (number, kind) = (fields.u64()?, proposable_kind(fields.u8()?)?);
             let payload = fields.string()?;
-            let is_whole = kind != command::CommandKind::Keyed || payload.len() >= command::KEY_LEN;
-            return is_whole.then_some(ClientRequest::Propose { number, kind, payload });
+            let is_complete = kind != command::CommandKind::Keyed || payload.len() >= command::KEY_LEN;
+            return is_complete.then_some(ClientRequest::Propose { number, kind, payload });
         }
         tag::CANCEL => return Some(ClientRequest::Cancel { call: fields.u64()? }),
         tag::FOLLOW => return Some(ClientRequest::Follow),
@@ -440,42 +440,47 @@ fn take_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
         _ => (fields.u64()?, fields.u64()?),
     };
     let ask = match tag {
-        tag::BARRIER => ClientAsk::Barrier,
-        tag::RANGE => ClientAsk::Range { after: fields.u64()?, max_bytes: fields.u64()? },
+        tag::BARRIER => ClientRead::Barrier,
+        tag::RANGE => ClientRead::Range { after: fields.u64()?, max_bytes: fields.u64()? },
         tag::WATCH_CLAIM => {
             let claim = fields.u64()?;
-            ClientAsk::WatchClaim { claim, until: if flag(fields)? { Until::Gone } else { Until::Holds } }
+            ClientRead::WatchClaim {
+                claim,
+                until: if decode_bool(fields)? { WatchUntil::Ended } else { WatchUntil::Holds },
+            }
         }
-        tag::WATCH_HOLDERS => ClientAsk::WatchHolders { name: fields.text()?, seen: fields.words()? },
+        tag::WATCH_HOLDERS => ClientRead::WatchHolders { name: fields.text()?, seen: fields.words()? },
         tag::QUERY => {
-            let kind = proposable(fields.u8()?).filter(|kind| *kind != command::CommandKind::Keyed)?;
-            let is_stale = flag(fields)?;
-            ClientAsk::Query { kind, is_stale, payload: fields.string()? }
+            let kind = proposable_kind(fields.u8()?).filter(|kind| *kind != command::CommandKind::Keyed)?;
+            let is_stale = decode_bool(fields)?;
+            ClientRead::Query { kind, is_stale, payload: fields.string()? }
         }
-        tag::LOCKS => ClientAsk::Locks { most: fields.u64()?, name: fields.text()? },
-        tag::STATUS => ClientAsk::Status,
+        tag::LOCKS => ClientRead::Locks { most: fields.u64()?, name: fields.text()? },
+        tag::STATUS => ClientRead::Status,
         _ => return None,
     };
     Some(ClientRequest::Ask { call, timeout_ms, ask })
 }
 
-fn take_answer<'a>(fields: &mut Fields<'a>) -> Option<Reply<'a>> {
+fn decode_answer<'a>(fields: &mut Fields<'a>) -> Option<Reply<'a>> {
     Some(match fields.u8()? {
         tag::OPENED => Reply::Open { session: fields.u64()?, applied: fields.u64()?, payload_bytes_max: fields.u64()? },
         tag::EXPIRED => Reply::Expired,
         tag::OUTCOME => Reply::Outcome { number: fields.u64()?, index: fields.u64()?, outcome: fields.string()? },
         tag::WITHOUT_RESULT => Reply::WithoutResult { number: fields.u64()?, index: fields.u64()? },
-        tag::REFUSED => Reply::Refused { number: fields.u64()?, is_unsent: flag(fields)?, reason: fields.text()? },
+        tag::REFUSED => {
+            Reply::Refused { number: fields.u64()?, is_unsent: decode_bool(fields)?, reason: fields.text()? }
+        }
         tag::ANSWERED => Reply::Answered { call: fields.u64()?, index: fields.u64()?, answer: fields.string()? },
         tag::FAILED => {
-            let (call, problem) = (fields.u64()?, Problem::from_i32(fields.u8()?.into())?);
+            let (call, problem) = (fields.u64()?, ReadFailure::from_i32(fields.u8()?.into())?);
             Reply::Failed { call, problem, reason: fields.text()? }
         }
         tag::APPLIED => Reply::Applied(fields.u64()?),
         tag::LEADERSHIP => Reply::Leadership { term: fields.u64()?, leader: fields.u64()?, address: fields.text()? },
-        tag::PARTING => Reply::Parting,
+        tag::HOST_CLOSING => Reply::HostClosing,
         tag::NO_GROUP => Reply::NoGroup {
-            problem: Problem::from_i32(fields.u8()?.into())?,
+            problem: ReadFailure::from_i32(fields.u8()?.into())?,
             reason: fields.text()?,
             addresses: fields.text()?,
         },
@@ -484,12 +489,12 @@ fn take_answer<'a>(fields: &mut Fields<'a>) -> Option<Reply<'a>> {
 }
 
 /// The kind of a command, if clients may propose it.
-fn proposable(byte: u8) -> Option<command::CommandKind> {
+fn proposable_kind(byte: u8) -> Option<command::CommandKind> {
     use command::CommandKind::{Application, Coordination, Group, Keyed, Note, Object};
     [Application, Coordination, Object, Note, Keyed, Group].into_iter().find(|kind| *kind as u8 == byte)
 }
 
-fn flag(fields: &mut Fields<'_>) -> Option<bool> {
+fn decode_bool(fields: &mut Fields<'_>) -> Option<bool> {
     match fields.u8()? {
         0 => Some(false),
         1 => Some(true),
@@ -545,9 +550,9 @@ mod tests {
     }
 
     /// The data that a generated message borrows.
-    type Lent = (Vec<u8>, String, Vec<u64>);
+    type Backing = (Vec<u8>, String, Vec<u64>);
 
-    fn lent() -> impl Strategy<Value = Lent> {
+    fn backing() -> impl Strategy<Value = Backing> {
         (any::<Vec<u8>>(), ".{0,40}", any::<Vec<u64>>())
     }
 
@@ -556,30 +561,30 @@ mod tests {
         words: [u64; 4],
         flag: bool,
         kind: command::CommandKind,
-        lent: &'a Lent,
+        backing: &'a Backing,
     ) -> ClientRequest<'a> {
-        let ([a, b, c, d], (payload, name, seen)) = (words, lent);
+        let ([a, b, c, d], (payload, name, seen)) = (words, backing);
         let ask = match which {
             0 => return ClientRequest::Open { session: a, ttl_ns: b },
             1 => return ClientRequest::AnsweredBelow(a),
             2 => return ClientRequest::Propose { number: a, kind, payload },
             3 => return ClientRequest::Cancel { call: a },
             4 => return ClientRequest::Close,
-            5 => ClientAsk::Barrier,
-            6 => ClientAsk::Range { after: c, max_bytes: d },
-            7 => ClientAsk::WatchClaim { claim: c, until: if flag { Until::Gone } else { Until::Holds } },
-            8 => ClientAsk::WatchHolders { name, seen: seen.clone() },
-            9 => ClientAsk::Query { kind, is_stale: flag, payload },
+            5 => ClientRead::Barrier,
+            6 => ClientRead::Range { after: c, max_bytes: d },
+            7 => ClientRead::WatchClaim { claim: c, until: if flag { WatchUntil::Ended } else { WatchUntil::Holds } },
+            8 => ClientRead::WatchHolders { name, seen: seen.clone() },
+            9 => ClientRead::Query { kind, is_stale: flag, payload },
             10 => return ClientRequest::Follow,
             11 => return ClientRequest::OpenGroup { session: a, ttl_ns: b, group: c },
-            12 => ClientAsk::Locks { most: c, name },
-            _ => ClientAsk::Status,
+            12 => ClientRead::Locks { most: c, name },
+            _ => ClientRead::Status,
         };
         ClientRequest::Ask { call: a, timeout_ms: b, ask }
     }
 
-    fn answer<'a>(which: u8, words: [u64; 4], flag: bool, lent: &'a Lent) -> Reply<'a> {
-        let ([a, b, c, _], (bytes, text, _)) = (words, lent);
+    fn answer<'a>(which: u8, words: [u64; 4], flag: bool, backing: &'a Backing) -> Reply<'a> {
+        let ([a, b, c, _], (bytes, text, _)) = (words, backing);
         match which {
             0 => Reply::Open { session: a, applied: b, payload_bytes_max: c },
             1 => Reply::Expired,
@@ -588,24 +593,24 @@ mod tests {
             4 => Reply::Refused { number: a, is_unsent: flag, reason: text },
             5 => Reply::Answered { call: a, index: b, answer: bytes },
             6 => {
-                let problem = if flag { Problem::TimedOut } else { Problem::Elsewhere };
+                let problem = if flag { ReadFailure::TimedOut } else { ReadFailure::Elsewhere };
                 Reply::Failed { call: a, problem, reason: text }
             }
             7 => Reply::Applied(a),
             8 => Reply::Leadership { term: a, leader: b, address: text },
-            9 => Reply::NoGroup { problem: Problem::Refused, reason: text, addresses: text },
-            _ => Reply::Parting,
+            9 => Reply::NoGroup { problem: ReadFailure::Refused, reason: text, addresses: text },
+            _ => Reply::HostClosing,
         }
     }
 
     proptest! {
         #[test]
         fn requests_survive_the_round_trip(
-            drawn in proptest::collection::vec((0..14_u8, any::<[u64; 4]>(), any::<bool>(), kind(), lent()), 0..8),
+            cases in proptest::collection::vec((0..14_u8, any::<[u64; 4]>(), any::<bool>(), kind(), backing()), 0..8),
         ) {
-            let requests: Vec<_> = drawn
+            let requests: Vec<_> = cases
                 .iter()
-                .map(|(which, words, flag, kind, lent)| request(*which, *words, *flag, *kind, lent))
+                .map(|(which, words, flag, kind, backing)| request(*which, *words, *flag, *kind, backing))
                 .collect();
             let mut body = Vec::new();
             requests.iter().for_each(|request| request.put(&mut body));
@@ -618,11 +623,11 @@ mod tests {
         }
 
         #[test]
-        fn answers_survive_the_round_trip_and_are_not_larger_than_they_say(
-            drawn in proptest::collection::vec((0..11_u8, any::<[u64; 4]>(), any::<bool>(), lent()), 0..8),
+        fn answers_survive_the_round_trip_and_stay_within_their_size(
+            cases in proptest::collection::vec((0..11_u8, any::<[u64; 4]>(), any::<bool>(), backing()), 0..8),
         ) {
             let answers: Vec<_> =
-                drawn.iter().map(|(which, words, flag, lent)| answer(*which, *words, *flag, lent)).collect();
+                cases.iter().map(|(which, words, flag, backing)| answer(*which, *words, *flag, backing)).collect();
             let mut body = Vec::new();
             for answer in &answers {
                 let before = body.len();
@@ -634,7 +639,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_answered_with_values_and_at_most_one_error(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+        fn decoding_garbage_yields_at_most_one_error(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
             let errors = read_requests(&bytes).filter(Result::is_err).count();
             prop_assert!(errors <= 1);
             let errors = read_answers(&bytes).filter(Result::is_err).count();
@@ -643,13 +648,13 @@ mod tests {
 
         #[test]
         fn a_damaged_message_is_an_error_or_another_message(
-            drawn in proptest::collection::vec((0..14_u8, any::<[u64; 4]>(), any::<bool>(), kind(), lent()), 1..4),
+            cases in proptest::collection::vec((0..14_u8, any::<[u64; 4]>(), any::<bool>(), kind(), backing()), 1..4),
             damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         ) {
             let (mut requests, mut answers) = (Vec::new(), Vec::new());
-            for (which, words, flag, kind, lent) in &drawn {
-                request(*which, *words, *flag, *kind, lent).put(&mut requests);
-                answer(*which, *words, *flag, lent).put(&mut answers);
+            for (which, words, flag, kind, backing) in &cases {
+                request(*which, *words, *flag, *kind, backing).put(&mut requests);
+                answer(*which, *words, *flag, backing).put(&mut answers);
             }
             for (at, byte) in damage {
                 let (in_requests, in_answers) = (at.index(requests.len()), at.index(answers.len()));
@@ -669,16 +674,16 @@ mod tests {
         }
 
         #[test]
-        fn what_is_cut_off_is_an_error(lent in lent(), kind in kind(), cut in any::<prop::sample::Index>()) {
+        fn a_truncated_message_is_an_error(backing in backing(), kind in kind(), cut in any::<prop::sample::Index>()) {
             let mut body = Vec::new();
-            ClientRequest::Propose { number: 7, kind, payload: &lent.0 }.put(&mut body);
+            ClientRequest::Propose { number: 7, kind, payload: &backing.0 }.put(&mut body);
             body.truncate(1 + cut.index(body.len() - 1));
             prop_assert!(read_requests(&body).any(|request| request.is_err()));
         }
     }
 
     #[test]
-    fn a_client_changes_no_members() {
+    fn a_client_cannot_propose_a_membership_change() {
         let mut body = Vec::new();
         ClientRequest::Propose { number: 1, kind: command::CommandKind::Membership, payload: b"out" }.put(&mut body);
         assert!(matches!(read_requests(&body).next(), Some(Err(WireError::Body { .. }))));

@@ -14,7 +14,7 @@ use tokio::time::{sleep_until, timeout, Instant};
 use crate::measures::Limit;
 use crate::transport::client::duplex::{ClientStream, Duplex, FRAME_BYTES_SOFT_MAX};
 use crate::transport::client::messages::{
-    read_requests, ClientRequest, Problem, Reply, Requests, ANSWERS_BYTES_MAX, REQUEST_WEIGHT,
+    read_requests, ClientRequest, ReadFailure, Reply, Requests, ANSWERS_BYTES_MAX, REQUEST_WEIGHT,
 };
 use crate::transport::common::process::LocalProcess;
 use crate::transport::common::sockets::configure;
@@ -28,14 +28,14 @@ use crate::transport::NetworkEvent;
 #[derive(Default)]
 pub(in crate::transport) struct ServedClients {
     /// The number of the last connection.
-    count: Cell<u64>,
+    last_connection_number: Cell<u64>,
     connected: RefCell<BTreeMap<u64, Rc<ServedClient>>>,
     /// Clients with answers to write at the end of this round.
-    touched: RefCell<Vec<Rc<ServedClient>>>,
+    unflushed: RefCell<Vec<Rc<ServedClient>>>,
     /// Notified when a client has disconnected.
     disconnected: Notify,
     /// Whether all clients were asked to connect to other nodes, and new ones are refused.
-    is_closed: Cell<bool>,
+    is_redirecting: Cell<bool>,
 }
 
 /// One client's connection.
@@ -52,8 +52,8 @@ struct ServedClient {
     duplex: RefCell<Duplex>,
     /// Notified when the stream has not taken all answers of a round.
     has_backlog: Notify,
-    proposals: Cell<usize>,
-    calls: RefCell<BTreeSet<u64>>,
+    pending_proposals: Cell<usize>,
+    pending_calls: RefCell<BTreeSet<u64>>,
     /// Notified when a request was answered.
     answered: Notify,
     /// When data last arrived.
@@ -69,16 +69,16 @@ struct ServedClient {
 #[derive(Clone, Debug)]
 enum ClientEnd {
     /// The connection broke, or the client is silent.
-    Over(String),
+    Closed(String),
     /// The node refuses the client, and sends the reason.
     Refused(Refusal),
     /// This node closes. The client was asked to connect to another node, and will disconnect.
-    Parting,
+    NodeClosing,
 }
 
 impl From<io::Error> for ClientEnd {
     fn from(error: io::Error) -> Self {
-        Self::Over(format!("the connection broke: {error}"))
+        Self::Closed(format!("the connection broke: {error}"))
     }
 }
 
@@ -113,8 +113,8 @@ pub(in crate::transport) fn serve(
     if peers.is_closing() {
         return;
     }
-    let number = peers.services.clients.count.get() + 1;
-    peers.services.clients.count.set(number);
+    let number = peers.services.clients.last_connection_number.get() + 1;
+    peers.services.clients.last_connection_number.set(number);
     let client = Rc::new(ServedClient {
         number,
         source,
@@ -123,8 +123,8 @@ pub(in crate::transport) fn serve(
         process: handshake.process,
         duplex: RefCell::new(Duplex::new(stream, handshake.version, FrameKind::ClientAnswer)),
         has_backlog: Notify::new(),
-        proposals: Cell::new(0),
-        calls: RefCell::default(),
+        pending_proposals: Cell::new(0),
+        pending_calls: RefCell::default(),
         answered: Notify::new(),
         received_at: Cell::new(Instant::now()),
         is_reading: Cell::new(true),
@@ -132,7 +132,7 @@ pub(in crate::transport) fn serve(
         ended: Notify::new(),
     });
     match &*client.end_reason.borrow() {
-        Some(ClientEnd::Refused(refusal)) => peers.refused_client(source, refusal),
+        Some(ClientEnd::Refused(refusal)) => peers.log_client_refusal(source, refusal),
         _ => {
             tracing::debug!(node = peers.me, client = number, "a client is connected");
             peers.services.clients.connected.borrow_mut().insert(number, Rc::clone(&client));
@@ -153,17 +153,17 @@ impl ServedClients {
     /// The reason to refuse a new client, if there is one.
     fn refusal(&self, peers: &Peers, source: Option<IpAddr>) -> Option<Refusal> {
         let (options, connected) = (&peers.options, self.connected.borrow());
-        let (all, of_one) = (options.client_connections_max, options.client_connections_per_address_max);
-        let reason = if self.is_closed.get() {
+        let (total_max, per_address_max) = (options.client_connections_max, options.client_connections_per_address_max);
+        let reason = if self.is_redirecting.get() {
             "this node closes: connect to another one".to_owned()
-        } else if connected.len() >= all {
-            peers.limits.reached(Limit::MaxClients);
-            format!("this node serves {all} clients already (Config.max_clients): connect to another one")
-        } else if connected.values().filter(|other| other.source == source).count() >= of_one {
-            peers.limits.reached(Limit::MaxClientsPerAddress);
+        } else if connected.len() >= total_max {
+            peers.limits.record_refusal(Limit::MaxClients);
+            format!("this node serves {total_max} clients already (Config.max_clients): connect to another one")
+        } else if connected.values().filter(|other| other.source == source).count() >= per_address_max {
+            peers.limits.record_refusal(Limit::MaxClientsPerAddress);
             format!(
-                "this node serves {of_one} clients of this address already (Config.max_clients_per_address): let some of them \
-                 share a connection, or connect to another node"
+                "this node serves {per_address_max} clients of this address already \
+                 (Config.max_clients_per_address): let some of them share a connection, or connect to another node"
             )
         } else {
             return None;
@@ -184,25 +184,25 @@ impl ServedClients {
         let is_first = match answer {
             Reply::Answered { call, .. } if is_behind => {
                 let reason = "too many answers wait to be read: request less at once";
-                client.put(Reply::Failed { call, problem: Problem::Refused, reason })
+                client.put(Reply::Failed { call, problem: ReadFailure::Refused, reason })
             }
             answer if answer.size() <= limit => client.put(answer),
             Reply::Outcome { number, index, .. } => client.put(Reply::WithoutResult { number, index }),
             Reply::Answered { call, .. } => {
                 let reason =
                     format!("the answer has {} bytes, and at most {limit} are possible: request less", answer.size());
-                client.put(Reply::Failed { call, problem: Problem::Refused, reason: &reason })
+                client.put(Reply::Failed { call, problem: ReadFailure::Refused, reason: &reason })
             }
             // Error messages and addresses always fit.
             _ => return,
         };
         if is_first {
-            self.touched.borrow_mut().push(Rc::clone(client));
+            self.unflushed.borrow_mut().push(Rc::clone(client));
         }
     }
 
     pub fn flush(&self, peers: &Peers) {
-        for client in self.touched.borrow_mut().drain(..) {
+        for client in self.unflushed.borrow_mut().drain(..) {
             client.flush(peers);
         }
     }
@@ -215,12 +215,12 @@ impl ServedClients {
 
     /// Asks all clients to connect to other nodes. New ones are refused.
     pub fn redirect(&self, peers: &Peers) {
-        if self.is_closed.replace(true) {
+        if self.is_redirecting.replace(true) {
             return;
         }
         let numbers: Vec<_> = self.connected.borrow().keys().copied().collect();
         for number in numbers {
-            self.add_answer(number, Reply::Parting);
+            self.add_answer(number, Reply::HostClosing);
         }
         self.flush(peers);
     }
@@ -230,7 +230,7 @@ impl ServedClients {
     pub async fn disconnect(&self, peers: &Peers) {
         self.redirect(peers);
         for client in self.connected.borrow().values() {
-            client.end(ClientEnd::Parting);
+            client.end(ClientEnd::NodeClosing);
         }
         while !self.connected.borrow().is_empty() {
             // No other task runs between the check and the wait: all run on this thread.
@@ -238,7 +238,7 @@ impl ServedClients {
         }
     }
 
-    /// Writes what the streams take, and drops the connections. They close when their tasks have ended.
+    /// Writes as much as the streams accept, and drops the connections. They close when their tasks have ended.
     pub fn stop(&self, peers: &Peers) {
         self.flush(peers);
         self.connected.borrow_mut().clear();
@@ -256,13 +256,13 @@ impl ServedClient {
     fn count_answer(&self, answer: &Reply<'_>) -> bool {
         let is_awaited = match answer {
             Reply::Outcome { .. } | Reply::WithoutResult { .. } | Reply::Refused { .. } => {
-                self.proposals.set(self.proposals.get().saturating_sub(1));
+                self.pending_proposals.set(self.pending_proposals.get().saturating_sub(1));
                 true
             }
-            Reply::Answered { call, .. } | Reply::Failed { call, .. } => self.calls.borrow_mut().remove(call),
+            Reply::Answered { call, .. } | Reply::Failed { call, .. } => self.pending_calls.borrow_mut().remove(call),
             // Proposals of an expired session are never answered.
             Reply::Expired => {
-                self.proposals.set(0);
+                self.pending_proposals.set(0);
                 true
             }
             _ => return true,
@@ -279,13 +279,13 @@ impl ServedClient {
         let backlog_bytes_max = peers.options.client_backlog_bytes_max;
         let mut duplex = self.duplex.borrow_mut();
         // One long answer must not disconnect a client that keeps reading. So only bytes from earlier rounds count.
-        let left_bytes = duplex.backlog_bytes();
+        let backlog_bytes = duplex.backlog_bytes();
         let (flushed, unsent) = (duplex.flush(), duplex.unsent_bytes());
         drop(duplex);
         match flushed {
             Ok(true) => {}
-            Ok(false) if left_bytes > backlog_bytes_max => {
-                peers.limits.reached(Limit::ClientBacklogBytes);
+            Ok(false) if backlog_bytes > backlog_bytes_max => {
+                peers.limits.record_refusal(Limit::ClientBacklogBytes);
                 let reason = format!(
                     "it did not read its answers: {unsent} bytes are unsent, and the limit is {backlog_bytes_max} \
                      (client_backlog_bytes)"
@@ -294,7 +294,7 @@ impl ServedClient {
                     let limit = "client_backlog_bytes";
                     tracing::warn!(node = peers.me, client = self.number, limit, "cut off a client: {reason}");
                 }
-                self.end(ClientEnd::Over(reason));
+                self.end(ClientEnd::Closed(reason));
             }
             Ok(false) => self.has_backlog.notify_one(),
             Err(error) => self.end(error.into()),
@@ -315,29 +315,29 @@ impl ServedClient {
             end = self.watch_silence(&peers) => end,
         };
         let reason = match &end {
-            ClientEnd::Over(reason) => reason.clone(),
+            ClientEnd::Closed(reason) => reason.clone(),
             ClientEnd::Refused(refusal) => refusal.reason.clone(),
-            ClientEnd::Parting => "this node closes".to_owned(),
+            ClientEnd::NodeClosing => "this node closes".to_owned(),
         };
-        let was_served = !matches!(end, ClientEnd::Parting) && peers.services.clients.remove(self.number);
+        let was_served = !matches!(end, ClientEnd::NodeClosing) && peers.services.clients.remove(self.number);
         if was_served {
             tracing::debug!(node = peers.me, client = self.number, %reason, "a client has disconnected");
-            peers.events.push(NetworkEvent::ClientLeft { connection: self.number }, 0);
+            peers.events.push(NetworkEvent::ClientDisconnected { connection: self.number }, 0);
             if let Some(process) = self.process {
                 peers.report_exit(process, NetworkEvent::ClientExited { connection: self.number });
             }
         }
         if let ClientEnd::Refused(refusal) = &end {
             if was_served {
-                peers.refused_client(self.source, refusal);
+                peers.log_client_refusal(self.source, refusal);
             }
             self.duplex.borrow_mut().refuse(refusal);
         }
-        if !matches!(end, ClientEnd::Over(_)) {
+        if !matches!(end, ClientEnd::Closed(_)) {
             // A client that does not read the frames in time does not get the reason.
             let _ = timeout(peers.options.handshake_timeout, self.send_last_frames()).await;
         }
-        if matches!(end, ClientEnd::Parting) {
+        if matches!(end, ClientEnd::NodeClosing) {
             peers.services.clients.remove(self.number);
         }
     }
@@ -360,7 +360,7 @@ impl ServedClient {
         loop {
             self.has_backlog.notified().await;
             loop {
-                // A full stream keeps only the last waker, and `flush` replaces it with one that does nothing. So this
+                // A blocked stream keeps only the last waker, and `flush` replaces that with a no-op waker. So this
                 // task must poll again after each `flush`.
                 tokio::select! {
                     biased;
@@ -383,22 +383,22 @@ impl ServedClient {
                 self.received_at.set(Instant::now());
             }
         }
-        peers.limits.reached(Limit::ClientSilence);
-        ClientEnd::Over(format!("nothing came from it for {limit:?} (client_silence)"))
+        peers.limits.record_refusal(Limit::ClientSilence);
+        ClientEnd::Closed(format!("nothing came from it for {limit:?} (client_silence)"))
     }
 
     async fn read(&self, peers: &Peers) -> ClientEnd {
         loop {
             self.is_reading.set(false);
-            self.room(peers).await;
+            self.wait_for_capacity(peers).await;
             self.received_at.set(Instant::now());
             self.is_reading.set(true);
             match poll_fn(|context| self.duplex.borrow_mut().poll_read(context)).await {
-                Ok(0) => return ClientEnd::Over("it closed the connection".into()),
+                Ok(0) => return ClientEnd::Closed("it closed the connection".into()),
                 Ok(_) => {}
                 Err(error) => return error.into(),
             }
-            if let Err(end) = self.take(peers) {
+            if let Err(end) = self.handle_frames(peers) {
                 return end;
             }
             // Lets the driver run before the next read.
@@ -407,31 +407,34 @@ impl ServedClient {
     }
 
     /// Waits while this client has too many pending requests, or the driver has too much unread data.
-    async fn room(&self, peers: &Peers) {
-        let is_full = || self.proposals.get() + self.calls.borrow().len() >= peers.options.client_in_flight_max.max(1);
+    async fn wait_for_capacity(&self, peers: &Peers) {
+        let is_full = || {
+            self.pending_proposals.get() + self.pending_calls.borrow().len()
+                >= peers.options.client_in_flight_max.max(1)
+        };
         if is_full() {
-            peers.limits.reached(Limit::ClientCalls);
+            peers.limits.record_refusal(Limit::ClientCalls);
         }
         while is_full() {
             self.answered.notified().await;
         }
-        peers.events.room(peers.options.unread_bytes_max).await;
+        peers.events.wait_for_capacity(peers.options.unread_bytes_max).await;
     }
 
-    fn take(&self, peers: &Peers) -> Result<(), ClientEnd> {
+    fn handle_frames(&self, peers: &Peers) -> Result<(), ClientEnd> {
         let limit = peers.options.client_frame_bytes_max;
-        let count = |error: &WireError| {
-            if error.is_of_size() {
-                peers.limits.reached(Limit::FrameBytes);
+        let record_limit = |error: &WireError| {
+            if error.is_too_large() {
+                peers.limits.record_refusal(Limit::FrameBytes);
             }
         };
         let mut requests = Requests::default();
         let mut duplex = self.duplex.borrow_mut();
-        while let Some((header, body)) = duplex.next_frame(limit).inspect_err(count)? {
+        while let Some((header, body)) = duplex.next_frame(limit).inspect_err(record_limit)? {
             match header.kind {
-                FrameKind::ClientRequest => self.check(body, limit).inspect_err(count)?,
+                FrameKind::ClientRequest => self.check(body, limit).inspect_err(record_limit)?,
                 FrameKind::Goodbye | FrameKind::Refuse => {
-                    return Err(ClientEnd::Over("it has closed the connection".into()))
+                    return Err(ClientEnd::Closed("it has closed the connection".into()))
                 }
                 other => return Err(WireError::Unexpected(other).into()),
             }
@@ -439,23 +442,23 @@ impl ServedClient {
         }
         if !requests.is_empty() {
             let bytes = requests.len();
-            peers.events.push(NetworkEvent::Client { connection: self.number, requests }, bytes);
+            peers.events.push(NetworkEvent::ClientRequests { connection: self.number, requests }, bytes);
         }
         Ok(())
     }
 
     /// Checks received requests, and counts those that need an answer.
     fn check(&self, body: &[u8], weight_max: usize) -> Result<(), WireError> {
-        let (mut calls, mut weight) = (self.calls.borrow_mut(), body.len());
+        let (mut pending_calls, mut weight) = (self.pending_calls.borrow_mut(), body.len());
         for request in read_requests(body) {
             weight += REQUEST_WEIGHT;
             if weight > weight_max {
                 return Err(WireError::TooHeavy { limit: weight_max });
             }
             match request? {
-                ClientRequest::Propose { .. } => self.proposals.set(self.proposals.get() + 1),
-                ClientRequest::Ask { call, .. } => drop(calls.insert(call)),
-                ClientRequest::Cancel { call } => drop(calls.remove(&call)),
+                ClientRequest::Propose { .. } => self.pending_proposals.set(self.pending_proposals.get() + 1),
+                ClientRequest::Ask { call, .. } => drop(pending_calls.insert(call)),
+                ClientRequest::Cancel { call } => drop(pending_calls.remove(&call)),
                 _ => {}
             }
         }

@@ -23,7 +23,7 @@ use crate::transport::peer::peers::Peers;
 const BACKLOG: i32 = 1024;
 
 /// Pause after a failed accept. If no file descriptor is left, the next attempt would fail immediately too.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Only the node's user may connect. If the directory has the set-group-ID bit, so that its files inherit its group,
 /// that group may connect too.
@@ -34,19 +34,19 @@ const SET_GROUP_ID: u32 = 0o2000;
 /// The longest path of a Unix socket. `aioraft._config` has the same limit for Python.
 const PATH_BYTES_MAX: usize = if cfg!(target_vendor = "apple") { 103 } else { 107 };
 
-/// After this many refusals in a row, a socket file counts as left over. macOS also refuses connections while a node's
+/// After this many refusals in a row, a socket file counts as stale. macOS also refuses connections while a node's
 /// queue is full.
-const REFUSALS: u32 = if cfg!(target_vendor = "apple") { 10 } else { 1 };
+const REFUSALS_UNTIL_STALE: u32 = if cfg!(target_vendor = "apple") { 10 } else { 1 };
 
 /// Why a node cannot serve clients at a path.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
     /// Another process listens there.
     #[error("another process serves clients at {0:?}: stop it, or give this node a path of its own")]
-    Taken(PathBuf),
+    InUse(PathBuf),
     /// The path is a file of another kind.
     #[error("{0:?} is not a socket, and stays as it is: give the node another path for its clients")]
-    Occupied(PathBuf),
+    NotASocket(PathBuf),
     /// The system reports an error.
     #[error(
         "cannot serve clients at {path:?}: {source}; this user must be able to write to its directory, and the path \
@@ -93,10 +93,10 @@ impl ClientSocket {
     pub fn bind(path: &Path) -> Result<Self, SocketError> {
         let failed = |source| SocketError::Io { path: path.to_owned(), source };
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        // Two nodes that start at the same time must not both remove the same left-over file.
+        // Two nodes that start at the same time must not both remove the same stale file.
         let lock = DirectoryLock(File::open(directory).map_err(failed)?);
         lock.0.lock_exclusive().map_err(failed)?;
-        remove_left_over(path)?;
+        remove_stale_socket(path)?;
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None).map_err(failed)?;
         inherited::mark(&socket);
         socket.bind(&SockAddr::unix(path).map_err(failed)?).map_err(failed)?;
@@ -119,30 +119,30 @@ fn try_connect(path: &Path) -> io::Result<()> {
     socket.connect(&SockAddr::unix(path)?)
 }
 
-/// Removes a left-over socket file.
-fn remove_left_over(path: &Path) -> Result<(), SocketError> {
+/// Removes a stale socket file: one on which no process listens.
+fn remove_stale_socket(path: &Path) -> Result<(), SocketError> {
     let failed = |source| SocketError::Io { path: path.to_owned(), source };
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(failed(error)),
-        Ok(metadata) if !metadata.file_type().is_socket() => return Err(SocketError::Occupied(path.to_owned())),
+        Ok(metadata) if !metadata.file_type().is_socket() => return Err(SocketError::NotASocket(path.to_owned())),
         Ok(_) => {}
     }
     let mut refusals = 0;
-    let answer = loop {
-        let answer = try_connect(path);
-        let is_refused = matches!(&answer, Err(error) if error.kind() == ErrorKind::ConnectionRefused);
+    let result = loop {
+        let result = try_connect(path);
+        let is_refused = matches!(&result, Err(error) if error.kind() == ErrorKind::ConnectionRefused);
         refusals += u32::from(is_refused);
-        if !is_refused || refusals >= REFUSALS {
-            break answer;
+        if !is_refused || refusals >= REFUSALS_UNTIL_STALE {
+            break result;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_DELAY);
     };
-    match answer {
+    match result {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => fs::remove_file(path).map_err(failed),
         Err(error) if error.kind() != ErrorKind::WouldBlock => Err(failed(error)),
         // A full queue shows that a process listens.
-        _ => Err(SocketError::Taken(path.to_owned())),
+        _ => Err(SocketError::InUse(path.to_owned())),
     }
 }
 
@@ -174,13 +174,13 @@ pub(in crate::transport) async fn run(peers: Rc<Peers>, socket: ClientSocket) {
             }
             // There are too many pending handshakes, so this connection is dropped.
             Ok(_) => {
-                peers.limits.reached(Limit::Handshakes);
+                peers.limits.record_refusal(Limit::Handshakes);
                 if peers.may_log_unauthenticated("crowded here") {
-                    let most = peers.options.handshakes_max;
+                    let handshakes_limit = peers.options.handshakes_max;
                     tracing::warn!(
                         node = peers.me,
                         limit = "handshakes",
-                        "refused a client of this machine: {most} others have not finished their handshake"
+                        "refused a client of this machine: {handshakes_limit} others have not finished their handshake"
                     );
                 }
             }
@@ -188,7 +188,7 @@ pub(in crate::transport) async fn run(peers: Rc<Peers>, socket: ClientSocket) {
                 if peers.may_log(("accept clients", error.kind())) {
                     tracing::warn!(node = peers.me, %error, "cannot accept a client, still trying");
                 }
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
@@ -208,7 +208,7 @@ async fn handshake(peers: Rc<Peers>, mut stream: tokio::net::UnixStream) {
             }
         }
         Err(_) => {
-            peers.limits.reached(Limit::HandshakeTimeout);
+            peers.limits.record_refusal(Limit::HandshakeTimeout);
             tracing::debug!(node = peers.me, "dropped a client of this machine that did not finish its handshake")
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The first pause between two checks whether a process has exited. Each further pause is twice as long.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// How long a node waits for a process to exit after its connection has ended. With much memory, an exit takes seconds.
+/// How long a node waits for a process to exit after its connection has ended. A large process needs seconds.
 pub const EXIT_WAIT: Duration = Duration::from_secs(10);
 
 /// The data by which other processes on the same machine can identify a process.
@@ -41,8 +41,8 @@ pub(in crate::transport) struct LocalProcess {
 }
 
 impl OwnMark {
-    /// Creates a mark. `None` if the system cannot: the locks of this process then outlast its exit, until their leases
-    /// end.
+    /// Creates a mark. `None` if the system cannot create the file. If this process then exits, its locks stay held
+    /// until their leases end.
     pub fn new() -> Option<Self> {
         let mut random = [0; 16];
         getrandom::fill(&mut random).ok()?;
@@ -58,22 +58,22 @@ impl ProcessMark {
     /// Looks for the marked process on this machine. `None` if it is not found, or is this process, which cannot
     /// observe its own exit.
     pub(in crate::transport) fn find(self) -> Option<LocalProcess> {
-        (self.id != std::process::id() && system::is_here(self)).then_some(LocalProcess { id: self.id })
+        (self.id != std::process::id() && system::is_local(self)).then_some(LocalProcess { id: self.id })
     }
 }
 
 impl LocalProcess {
     /// Whether the process exits within [`EXIT_WAIT`]. This method polls, because waiting on a pidfd would keep one
     /// descriptor open for each of possibly thousands of disconnected clients.
-    pub async fn exits(self) -> bool {
-        let (mut pause, mut left) = (PAUSE_MIN, EXIT_WAIT);
+    pub async fn wait_for_exit(self) -> bool {
+        let (mut pause, mut remaining) = (PAUSE_MIN, EXIT_WAIT);
         while !system::has_exited(self.id) {
-            if left.is_zero() {
+            if remaining.is_zero() {
                 return false;
             }
             tokio::time::sleep(pause).await;
-            left -= pause;
-            pause = (2 * pause).min(left);
+            remaining -= pause;
+            pause = (2 * pause).min(remaining);
         }
         true
     }
@@ -94,17 +94,17 @@ mod system {
 
     /// The name of the anonymous file of process `id`. It contains the caller's PID namespace, so the file of a process
     /// in another namespace does not match.
-    fn name(id: u32, nonce: u128) -> Option<String> {
+    fn memfd_name(id: u32, nonce: u128) -> Option<String> {
         let namespace = read_link("/proc/self/ns/pid").ok()?;
         Some(format!("aioraft {} {id} {nonce:x}", namespace.display()))
     }
 
     pub fn create(id: u32, nonce: u128) -> Option<OwnedFd> {
-        memfd_create(name(id, nonce)?, MemfdFlags::CLOEXEC).ok()
+        memfd_create(memfd_name(id, nonce)?, MemfdFlags::CLOEXEC).ok()
     }
 
-    pub fn is_here(ProcessMark { id, descriptor, nonce }: ProcessMark) -> bool {
-        let (found, name) = (read_link(format!("/proc/{id}/fd/{descriptor}")), name(id, nonce));
+    pub fn is_local(ProcessMark { id, descriptor, nonce }: ProcessMark) -> bool {
+        let (found, name) = (read_link(format!("/proc/{id}/fd/{descriptor}")), memfd_name(id, nonce));
         found.ok().zip(name).is_some_and(|(found, name)| found == Path::new(&format!("/memfd:{name} (deleted)")))
     }
 
@@ -129,7 +129,7 @@ mod system {
         None
     }
 
-    pub fn is_here(_: super::ProcessMark) -> bool {
+    pub fn is_local(_: super::ProcessMark) -> bool {
         false
     }
 
@@ -156,13 +156,13 @@ mod tests {
     fn l3_a_process_is_found_only_by_its_own_file() {
         let (own, other) = (OwnMark::new().unwrap(), OwnMark::new().unwrap());
         let mark = own.mark;
-        assert!(system::is_here(mark));
+        assert!(system::is_local(mark));
         assert!(mark.find().is_none(), "this process itself");
-        assert!(!system::is_here(ProcessMark { nonce: other.mark.nonce, ..mark }), "the same id on another machine");
-        assert!(!system::is_here(ProcessMark { descriptor: other.mark.descriptor, ..mark }));
+        assert!(!system::is_local(ProcessMark { nonce: other.mark.nonce, ..mark }), "the same id on another machine");
+        assert!(!system::is_local(ProcessMark { descriptor: other.mark.descriptor, ..mark }));
         assert!(ProcessMark { id: u32::MAX, ..mark }.find().is_none());
         drop(own);
-        assert!(!system::is_here(mark));
+        assert!(!system::is_local(mark));
     }
 
     #[test]

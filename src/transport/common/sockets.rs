@@ -20,7 +20,7 @@ const SECOND_ATTEMPT_AFTER: Duration = Duration::from_millis(50);
 ///
 /// Linux neither accepts nor refuses a SYN that arrives just while the listener closes, and repeats it only after a
 /// second. Peers and clients dial at exactly that moment when a process is killed, so a failover would take that long.
-/// Therefore a second attempt runs beside the first. Over a slow link the first one still wins.
+/// Therefore a second attempt runs beside the first. Over a slow link, the first attempt still completes first.
 pub(in crate::transport) async fn connect(endpoint: SocketAddr) -> io::Result<TcpStream> {
     let attempt = || async {
         let socket = if endpoint.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
@@ -32,10 +32,10 @@ pub(in crate::transport) async fn connect(endpoint: SocketAddr) -> io::Result<Tc
         match attempt().await {
             // A local error, such as too many open files, must not end the first attempt.
             Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => std::future::pending().await,
-            answer => answer,
+            result => result,
         }
     };
-    tokio::select! { biased; answer = attempt() => answer, answer = second => answer }
+    tokio::select! { biased; result = attempt() => result, result = second => result }
 }
 
 /// Sets the socket options of a connection whose other side reads without delay.
@@ -49,11 +49,11 @@ pub(in crate::transport) fn configure(stream: &TcpStream, silence_timeout: Durat
 pub(in crate::transport) fn configure_for_files(stream: &TcpStream, silence_timeout: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
     inherited::mark(stream);
-    probe(&SockRef::from(stream), (silence_timeout / 4).max(Duration::from_secs(1)))
+    set_keepalive(&SockRef::from(stream), (silence_timeout / 4).max(Duration::from_secs(1)))
 }
 
 /// Probes an idle connection after `interval`, and ends it if three probes in a row are not answered.
-pub(in crate::transport) fn probe(socket: &SockRef<'_>, interval: Duration) -> io::Result<()> {
+pub(in crate::transport) fn set_keepalive(socket: &SockRef<'_>, interval: Duration) -> io::Result<()> {
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(interval).with_retries(PROBES))
 }
 
@@ -111,18 +111,18 @@ mod tests {
         let listener = listener.listen(0).unwrap();
         let endpoint = listener.local_addr().unwrap();
         let _fills_the_backlog = TcpStream::connect(endpoint).await.unwrap();
-        let began = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         let mut connecting = std::pin::pin!(connect(endpoint));
         tokio::select! { biased; _ = &mut connecting => panic!("answered at once"), () = std::future::ready(()) => {} }
         drop(listener);
         assert!(connecting.await.is_err());
-        began.elapsed()
+        started_at.elapsed()
     }
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn a_lost_syn_does_not_hide_for_a_second_that_the_listener_has_closed() {
-        // The median counts, because a busy machine can delay one run.
+    async fn a_closed_listener_is_detected_within_a_second_despite_a_lost_syn() {
+        // The test uses the median, because a busy machine can delay one run.
         let mut took = [Duration::ZERO; 3];
         for one in &mut took {
             *one = refusal_after_a_lost_syn().await;
@@ -132,11 +132,11 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_takes_both_settings() {
+    fn keepalive_and_user_timeout_can_be_set_on_a_socket() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let stream = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let socket = SockRef::from(&stream);
-        probe(&socket, Duration::from_secs(7)).unwrap();
+        set_keepalive(&socket, Duration::from_secs(7)).unwrap();
         assert!(socket.keepalive().unwrap());
         assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(7));
         assert_eq!(socket.tcp_keepalive_retries().unwrap(), PROBES);

@@ -23,8 +23,8 @@ impl Tasks {
         Some(tasks.spawn_local(task))
     }
 
-    /// Runs blocking work on one of tokio's threads, and waits for it. A network that closes waits for it, too. Returns
-    /// `None` if the work panicked or the network has ended.
+    /// Runs blocking work on one of tokio's threads, and waits for it. The network's shutdown also waits for it.
+    /// Returns `None` if the work panicked or the network has ended.
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         if self.stopped.get() {
             return None;

@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{
-    check_admin, check_ends, decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer, encode_refusal,
-    Gate, HandshakeOffer, Hello, Refusal, RefusalCode, Role,
+    check_non_node_hello, check_peer_hello, decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer,
+    encode_refusal, Gate, HandshakeOffer, Hello, Refusal, RefusalCode, Role,
 };
 use crate::engine::NodeId;
 use crate::transport::common::process::{LocalProcess, OwnMark, ProcessMark};
@@ -92,7 +92,7 @@ pub(in crate::transport) async fn dial(
         Some(tls) => secure::dial(peers, tls, socket, address).await.map_err(failed)?,
         None => MaybeTlsStream::Plain(socket),
     };
-    match dial_over(&mut stream, peers, peer, role).await {
+    match dial_on_stream(&mut stream, peers, peer, role).await {
         Ok(handshake) => Ok((handshake, stream)),
         // The other side may refuse a certificate after this side has completed the TLS handshake.
         Err(HandshakeError::Io(error)) => Err(failed(error.into())),
@@ -105,7 +105,7 @@ pub(in crate::transport) async fn dial(
     }
 }
 
-async fn dial_over(
+async fn dial_on_stream(
     stream: &mut MaybeTlsStream,
     peers: &Peers,
     peer: NodeId,
@@ -115,13 +115,14 @@ async fn dial_over(
     let rights = secure::rights(peers, stream).map_err(refused)?;
     // A certificate that is only for clients or tools must not answer as a node.
     rights.check(Role::Peer, &format!("the certificate of node {peer}")).map_err(refused)?;
-    let own = own_mark(peers, role);
-    let (speaks_every_ms, process) = (peers.options.speaks_every_ms(), own.as_ref().map(|own| own.mark));
-    let ours = Hello { role, speaks_every_ms, process, ..peers.gate.hello(peer) };
+    let own_process = create_own_mark(peers, role);
+    let (keepalive_interval_ms, process) =
+        (peers.options.keepalive_interval_ms(), own_process.as_ref().map(|own| own.mark));
+    let ours = Hello { role, keepalive_interval_ms, process, ..peers.gate.hello(peer) };
     send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(ours.clone()))?).await?;
     let (kind, body) = read_handshake(stream).await?;
     let offer = decode_answer(kind, &body)?.map_err(|refusal| HandshakeError::ByThem { peer, refusal })?;
-    check_dialled(peer, &offer.hello).map_err(refused)?;
+    check_dialled_id(peer, &offer.hello).map_err(refused)?;
     let version = check_node(&ours, &offer, &*peers.gate).await.map_err(refused)?;
     let handshake = Handshake::new(offer.hello, version, rights);
     send(stream, &encode_confirm()).await?;
@@ -129,37 +130,41 @@ async fn dial_over(
 }
 
 /// The mark by which the other side can identify this process during one handshake (rule L3). Only peers need it.
-fn own_mark(peers: &Peers, role: Role) -> Option<OwnMark> {
-    (peers.options.sends_mark && role == Role::Peer).then(OwnMark::new).flatten()
+fn create_own_mark(peers: &Peers, role: Role) -> Option<OwnMark> {
+    (peers.options.sends_process_mark && role == Role::Peer).then(OwnMark::new).flatten()
 }
 
 /// The acceptor's side of the handshake.
-pub(in crate::transport) async fn answer(
+pub(in crate::transport) async fn accept(
     peers: &Peers,
     mut socket: TcpStream,
 ) -> Result<(Handshake, MaybeTlsStream), HandshakeError> {
-    let mut front = [0; HEADER_LEN];
-    socket.read_exact(&mut front).await?;
+    let mut prefix = [0; HEADER_LEN];
+    socket.read_exact(&mut prefix).await?;
     let mut stream = match &peers.options.tls {
-        Some(tls) if secure::is_tls(&front) => {
-            let mut stream = secure::accept(peers, tls, socket, &front).await?;
-            stream.read_exact(&mut front).await.map_err(TlsHandshakeError::from)?;
+        Some(tls) if secure::is_tls(&prefix) => {
+            let mut stream = secure::accept(peers, tls, socket, &prefix).await?;
+            stream.read_exact(&mut prefix).await.map_err(TlsHandshakeError::from)?;
             stream
         }
-        None if secure::is_tls(&front) => {
-            socket.write_all(&secure::NO_TLS_HERE).await?;
+        None if secure::is_tls(&prefix) => {
+            socket.write_all(&secure::NO_TLS_ALERT).await?;
             linger(&mut MaybeTlsStream::Plain(socket)).await;
             return Err(HandshakeError::Encrypted);
         }
         _ => MaybeTlsStream::Plain(socket),
     };
-    let handshake = answer_over(&mut stream, &front, peers).await?;
+    let handshake = accept_on_stream(&mut stream, &prefix, peers).await?;
     Ok((handshake, stream))
 }
 
-async fn answer_over(stream: &mut MaybeTlsStream, front: &[u8], peers: &Peers) -> Result<Handshake, HandshakeError> {
+async fn accept_on_stream(
+    stream: &mut MaybeTlsStream,
+    prefix: &[u8],
+    peers: &Peers,
+) -> Result<Handshake, HandshakeError> {
     let gate = &*peers.gate;
-    let offer = match read_hello(stream, front).await {
+    let offer = match read_hello(stream, prefix).await {
         Err(HandshakeError::Wire(error)) => {
             send_refusal(stream, &Refusal::new(RefusalCode::Malformed, error.to_string())).await;
             return Err(error.into());
@@ -170,16 +175,16 @@ async fn answer_over(stream: &mut MaybeTlsStream, front: &[u8], peers: &Peers) -
     let is_local = is_same_machine(stream.socket().peer_addr()?.ip(), stream.socket().local_addr()?.ip());
     let refused = |refusal| match role {
         Role::Client => HandshakeError::Client(refusal),
-        role if role.is_tool() => HandshakeError::Tool(refusal),
+        role if role.is_non_node() => HandshakeError::Tool(refusal),
         _ => HandshakeError::ByUs { peer: from, refusal },
     };
-    let speaks_every_ms = peers.options.speaks_every_ms();
-    let ours = || Hello { role, speaks_every_ms, ..gate.hello(from) };
+    let keepalive_interval_ms = peers.options.keepalive_interval_ms();
+    let ours = || Hello { role, keepalive_interval_ms, ..gate.hello(from) };
     let check = async {
         // The certificate is checked first: the gate must not store anything for a dialer that merely claims to be a
         // node.
         let rights = check_certificate(stream, &offer.hello, peers)?;
-        let version = match role.is_tool() {
+        let version = match role.is_non_node() {
             true => check_tool(&ours(), &offer, is_local, gate)?,
             false => check_node(&ours(), &offer, gate).await?,
         };
@@ -192,20 +197,20 @@ async fn answer_over(stream: &mut MaybeTlsStream, front: &[u8], peers: &Peers) -
             return Err(refused(refusal));
         }
     };
-    let (handshake, own) = (Handshake::new(offer.hello, version, rights), own_mark(peers, role));
-    let welcome = Hello { process: own.as_ref().map(|own| own.mark), ..ours() };
+    let (handshake, own_process) = (Handshake::new(offer.hello, version, rights), create_own_mark(peers, role));
+    let welcome = Hello { process: own_process.as_ref().map(|own| own.mark), ..ours() };
     send(stream, &encode_offer(FrameKind::Welcome, &HandshakeOffer::new(welcome))?).await?;
     match read_handshake(stream).await? {
         (FrameKind::Confirm, _) => {}
-        (FrameKind::Refuse, body) if role.is_tool() => return Err(refused(decode_refusal(&body)?)),
+        (FrameKind::Refuse, body) if role.is_non_node() => return Err(refused(decode_refusal(&body)?)),
         (FrameKind::Refuse, body) => {
             return Err(HandshakeError::ByThem { peer: from, refusal: decode_refusal(&body)? })
         }
         (other, _) => return Err(WireError::Unexpected(other).into()),
     }
     // Checked again, because the peer may have been removed during the handshake.
-    let admitted = match role.is_tool() {
-        true => gate.admit_admin(&handshake.hello, is_local),
+    let admitted = match role.is_non_node() {
+        true => gate.admit_non_node(&handshake.hello, is_local),
         false => gate.admit(&handshake.hello),
     };
     if let Err(refusal) = admitted {
@@ -215,10 +220,9 @@ async fn answer_over(stream: &mut MaybeTlsStream, front: &[u8], peers: &Peers) -
     Ok(handshake)
 }
 
-/// Checks whether the dialer's certificate allows what the dialer claims to be. It must allow the dialer's role. A
-/// node's certificate must also be for one of the hosts at which this node dials that node. If this node knows no
-/// address of the dialer, which is then new or not a member, the certificate must be for the host that the dialer
-/// advertises.
+/// Checks the dialer's certificate against its Hello. The certificate must allow the dialer's role. A node's
+/// certificate must also be for one of the host names at which this node dials that node. If this node knows no address
+/// of the dialer (a new node, or not a member), the certificate must be for the host name that the dialer advertises.
 fn check_certificate(stream: &MaybeTlsStream, hello: &Hello, peers: &Peers) -> Result<Rights, Refusal> {
     let rights = secure::rights(peers, stream)?;
     let owner = match hello.role {
@@ -256,7 +260,7 @@ fn is_same_machine(theirs: IpAddr, dialled: IpAddr) -> bool {
     theirs.is_loopback() || theirs == dialled.to_canonical()
 }
 
-fn check_dialled(peer: NodeId, theirs: &Hello) -> Result<(), Refusal> {
+fn check_dialled_id(peer: NodeId, theirs: &Hello) -> Result<(), Refusal> {
     if theirs.from == peer {
         return Ok(());
     }
@@ -266,9 +270,9 @@ fn check_dialled(peer: NodeId, theirs: &Hello) -> Result<(), Refusal> {
 
 async fn check_node(ours: &Hello, theirs: &HandshakeOffer, gate: &dyn Gate) -> Result<u8, Refusal> {
     let version = theirs.common_version()?;
-    check_ends(ours, &theirs.hello)?;
+    check_peer_hello(ours, &theirs.hello)?;
     gate.admit(&theirs.hello)?;
-    gate.remembered(&theirs.hello).await;
+    gate.wait_until_recorded(&theirs.hello).await;
     // Checked again, because a later start of the same node may have connected meanwhile.
     gate.admit(&theirs.hello)?;
     Ok(version)
@@ -281,13 +285,13 @@ pub(in crate::transport) fn check_tool(
     gate: &dyn Gate,
 ) -> Result<u8, Refusal> {
     let version = theirs.common_version()?;
-    check_admin(ours.from, &theirs.hello)?;
-    gate.admit_admin(&theirs.hello, is_local)?;
+    check_non_node_hello(ours.from, &theirs.hello)?;
+    gate.admit_non_node(&theirs.hello, is_local)?;
     Ok(version)
 }
 
-async fn read_hello(stream: &mut MaybeTlsStream, front: &[u8]) -> Result<HandshakeOffer, HandshakeError> {
-    match read_handshake(&mut front.chain(stream)).await? {
+async fn read_hello(stream: &mut MaybeTlsStream, prefix: &[u8]) -> Result<HandshakeOffer, HandshakeError> {
+    match read_handshake(&mut prefix.chain(stream)).await? {
         (FrameKind::Hello, body) => Ok(decode_offer(FrameKind::Hello, &body)?),
         // The dialer refuses this node.
         (FrameKind::Refuse, body) => Err(TlsHandshakeError::ByThem(decode_refusal(&body)?).into()),
@@ -323,11 +327,13 @@ mod tests {
 
     #[test]
     fn this_machine_is_loopback_or_the_address_that_was_dialled() {
-        let here = |theirs: &str, dialled: &str| is_same_machine(theirs.parse().unwrap(), dialled.parse().unwrap());
-        assert!(here("127.0.0.1", "127.0.0.1") && here("127.3.2.1", "127.0.0.1") && here("::1", "::1"));
-        assert!(here("::ffff:127.0.0.1", "::ffff:127.0.0.1"));
-        assert!(here("10.0.0.7", "10.0.0.7") && here("::ffff:10.0.0.7", "10.0.0.7") && here("fd00::7", "fd00::7"));
-        assert!(!here("10.0.0.8", "10.0.0.7") && !here("::ffff:10.0.0.8", "::ffff:10.0.0.7"));
-        assert!(!here("10.0.0.8", "127.0.0.1") && !here("fd00::8", "fd00::7") && !here("0.0.0.0", "10.0.0.7"));
+        let is_same = |theirs: &str, dialled: &str| is_same_machine(theirs.parse().unwrap(), dialled.parse().unwrap());
+        assert!(is_same("127.0.0.1", "127.0.0.1") && is_same("127.3.2.1", "127.0.0.1") && is_same("::1", "::1"));
+        assert!(is_same("::ffff:127.0.0.1", "::ffff:127.0.0.1"));
+        assert!(
+            is_same("10.0.0.7", "10.0.0.7") && is_same("::ffff:10.0.0.7", "10.0.0.7") && is_same("fd00::7", "fd00::7")
+        );
+        assert!(!is_same("10.0.0.8", "10.0.0.7") && !is_same("::ffff:10.0.0.8", "::ffff:10.0.0.7"));
+        assert!(!is_same("10.0.0.8", "127.0.0.1") && !is_same("fd00::8", "fd00::7") && !is_same("0.0.0.0", "10.0.0.7"));
     }
 }

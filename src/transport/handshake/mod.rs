@@ -14,8 +14,8 @@ use std::pin::Pin;
 
 use super::common::process::ProcessMark;
 use super::wire::{
-    cut, frame, printable, put_each, put_string, put_words, Fields, FrameKind, WireError, HANDSHAKE_BYTES_MAX,
-    HANDSHAKE_FORMAT, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
+    frame, printable, put_each, put_string, put_words, truncate_reason, Fields, FrameKind, WireError,
+    HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
 };
 use crate::engine::NodeId;
 use crate::storage::snapshot::SnapshotName;
@@ -38,7 +38,7 @@ pub enum Role {
 
 impl Role {
     /// Whether the dialer has no node id: it is a client, a tool, or a new node.
-    pub(super) fn is_tool(self) -> bool {
+    pub(super) fn is_non_node(self) -> bool {
         matches!(self, Self::Admin | Self::Join | Self::Client)
     }
 }
@@ -47,7 +47,7 @@ impl Role {
 /// has lost data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DurableState {
-    /// Its term.
+    /// The node's term.
     pub term: u64,
     /// Its vote in that term; 0 if it has not voted.
     pub vote: NodeId,
@@ -75,7 +75,7 @@ pub struct Hello {
     /// The random number of this start (rule S2).
     pub nonce: u64,
     /// The nonces of the sender's earlier starts, the latest first (rule S2).
-    pub earlier: Vec<u64>,
+    pub earlier_nonces: Vec<u64>,
     /// What the connection is for.
     pub role: Role,
     /// The address at which the sender can be dialled.
@@ -83,11 +83,11 @@ pub struct Hello {
     /// The engine's data about forming the cluster.
     pub formation: Vec<u8>,
     /// What the sender's disk contained when it started (rule S2).
-    pub held: DurableState,
-    /// The sender sends at least one frame in each interval of this length ([`super::peer::idle`]). Older builds have
-    /// 0, and send no keepalive frames.
-    pub speaks_every_ms: u32,
-    /// The longest command that the sender accepts as the leader; 0 if unknown.
+    pub durable_state: DurableState,
+    /// The sender sends at least one frame in each interval of this length ([`super::peer::idle`]). Older builds send
+    /// 0 here, and send no keepalive frames.
+    pub keepalive_interval_ms: u32,
+    /// The longest command that the sender accepts while it is the leader; 0 if unknown.
     pub max_entry_bytes: u64,
     /// Whether the sender's clients can use groups other than the first one.
     pub serves_groups: bool,
@@ -95,13 +95,13 @@ pub struct Hello {
     /// (rule S2). Empty in older builds.
     pub found_batches: Vec<u64>,
     /// Identifies the sender's process (rule L3). `None` if the sender's locks must not be released when the process
-    /// exits, or if its system has no marks.
+    /// exits, or if its system cannot create a [`ProcessMark`].
     pub process: Option<ProcessMark>,
 }
 
 impl Hello {
     /// The Hello of a client or tool. It is not a node, and accepts any node.
-    pub fn of_no_node(cluster: &str, role: Role) -> Self {
+    pub fn for_non_node(cluster: &str, role: Role) -> Self {
         Self { cluster: cluster.to_owned(), role, ..Self::default() }
     }
 }
@@ -128,13 +128,13 @@ pub enum RefusalCode {
     NotAMember,
     /// The other side has a known id, but another data directory.
     Identity,
-    /// The other side is an earlier start, or another start with the same number.
+    /// The other side has an outdated boot number, or reuses the boot number of another start (rule S2).
     Boot,
     /// The two sides disagree on how the cluster was formed.
     Formation,
     /// This node does not serve that role.
     Role,
-    /// The other side is a later start that lacks what an earlier one had on its disk.
+    /// The other side has restarted, and lacks data that was on its disk before (rule S2).
     Forgotten,
     /// The snapshot is not needed, or cannot be stored.
     Snapshot,
@@ -186,9 +186,9 @@ impl RefusalCode {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Refusal {
-    /// For programs.
+    /// The kind of the refusal, for programs.
     pub code: RefusalCode,
-    /// For people: what is wrong, and what to do.
+    /// The reason, for people: what is wrong, and what to do.
     pub reason: String,
 }
 
@@ -217,7 +217,7 @@ pub trait Gate {
     ///
     /// # Errors
     /// The reason, which is sent to the tool.
-    fn admit_admin(&self, hello: &Hello, is_local: bool) -> Result<(), Refusal>;
+    fn admit_non_node(&self, hello: &Hello, is_local: bool) -> Result<(), Refusal>;
 
     /// Whether another member now has the address of `peer`.
     fn is_replaced(&self, _peer: NodeId) -> bool {
@@ -226,7 +226,7 @@ pub trait Gate {
 
     /// Completes when this node has durably recorded the other side's start (rule S2). Only then does the handshake
     /// continue.
-    fn remembered<'a>(&'a self, _hello: &'a Hello) -> Pin<Box<dyn Future<Output = ()> + 'a>> {
+    fn wait_until_recorded<'a>(&'a self, _hello: &'a Hello) -> Pin<Box<dyn Future<Output = ()> + 'a>> {
         Box::pin(std::future::ready(()))
     }
 
@@ -290,9 +290,9 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
         put_string(buffer, hello.cluster.as_bytes());
         put_string(buffer, hello.advertise.as_bytes());
         put_string(buffer, &hello.formation);
-        put_each(buffer, &[hello.held.term, hello.held.vote, hello.held.last_index]);
-        put_words(buffer, &hello.earlier);
-        buffer.extend_from_slice(&hello.speaks_every_ms.to_le_bytes());
+        put_each(buffer, &[hello.durable_state.term, hello.durable_state.vote, hello.durable_state.last_index]);
+        put_words(buffer, &hello.earlier_nonces);
+        buffer.extend_from_slice(&hello.keepalive_interval_ms.to_le_bytes());
         buffer.extend_from_slice(&hello.max_entry_bytes.to_le_bytes());
         buffer.push(u8::from(hello.serves_groups));
         put_words(buffer, &hello.found_batches);
@@ -333,10 +333,10 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
             cluster: fields.text()?.to_owned(),
             advertise: fields.text()?.to_owned(),
             formation: fields.string()?.to_vec(),
-            held: DurableState { term: fields.u64()?, vote: fields.u64()?, last_index: fields.u64()? },
+            durable_state: DurableState { term: fields.u64()?, vote: fields.u64()?, last_index: fields.u64()? },
             // Frames of older builds can end before any of the following fields.
-            earlier: if fields.rest.is_empty() { Vec::new() } else { fields.words()? },
-            speaks_every_ms: if fields.rest.is_empty() { 0 } else { fields.u32()? },
+            earlier_nonces: if fields.rest.is_empty() { Vec::new() } else { fields.words()? },
+            keepalive_interval_ms: if fields.rest.is_empty() { 0 } else { fields.u32()? },
             max_entry_bytes: if fields.rest.is_empty() { 0 } else { fields.u64()? },
             serves_groups: !fields.rest.is_empty() && fields.u8()? != 0,
             found_batches: if fields.rest.is_empty() { Vec::new() } else { fields.words()? },
@@ -357,7 +357,7 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
 pub fn encode_refusal(refusal: &Refusal) -> Vec<u8> {
     let frame = frame(HANDSHAKE_FORMAT, FrameKind::Refuse, 0, HANDSHAKE_BYTES_MAX, |buffer| {
         buffer.extend_from_slice(&refusal.code.number().to_le_bytes());
-        put_string(buffer, cut(&refusal.reason).as_bytes());
+        put_string(buffer, truncate_reason(&refusal.reason).as_bytes());
     });
     // A cut reason always fits.
     frame.unwrap_or_default()
@@ -393,7 +393,7 @@ pub fn decode_answer(kind: FrameKind, body: &[u8]) -> Result<Result<HandshakeOff
 ///
 /// # Errors
 /// The reason why it is not.
-pub fn check_ends(ours: &Hello, theirs: &Hello) -> Result<(), Refusal> {
+pub fn check_peer_hello(ours: &Hello, theirs: &Hello) -> Result<(), Refusal> {
     let me = ours.from;
     if theirs.from == me {
         let reason = if theirs.identity == ours.identity && theirs.nonce == ours.nonce {
@@ -425,7 +425,7 @@ pub fn check_ends(ours: &Hello, theirs: &Hello) -> Result<(), Refusal> {
 ///
 /// # Errors
 /// It claims to be a node, or expects another one.
-pub fn check_admin(me: NodeId, theirs: &Hello) -> Result<(), Refusal> {
+pub fn check_non_node_hello(me: NodeId, theirs: &Hello) -> Result<(), Refusal> {
     if theirs.from != 0 {
         let reason =
             format!("a client or a tool claims to be node {}, but it is not a node: it must send 0", theirs.from);
@@ -462,7 +462,7 @@ mod tests {
                 cluster,
                 advertise,
                 (formation, earlier),
-                speaks_every_ms,
+                keepalive_interval_ms,
             )| Hello {
                 cluster,
                 lineage,
@@ -472,16 +472,16 @@ mod tests {
                 identity,
                 boot,
                 nonce,
-                earlier,
+                earlier_nonces: earlier,
                 role,
                 advertise,
                 formation,
-                held: DurableState { term, vote, last_index },
-                speaks_every_ms,
+                durable_state: DurableState { term, vote, last_index },
+                keepalive_interval_ms,
                 max_entry_bytes,
-                serves_groups: speaks_every_ms % 2 == 1,
+                serves_groups: keepalive_interval_ms % 2 == 1,
                 found_batches: vec![term, vote],
-                process: Some(ProcessMark { id: speaks_every_ms, descriptor: 3, nonce: lineage }),
+                process: Some(ProcessMark { id: keepalive_interval_ms, descriptor: 3, nonce: lineage }),
             },
         )
     }
@@ -495,12 +495,12 @@ mod tests {
             prop_assert_eq!(header, Ok(Some(Header { body_len: frame.len() - HEADER_LEN, kind: FrameKind::Hello, group: 0 })));
             let mut body = frame[HEADER_LEN..].to_vec();
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
-            // A newer build adds fields at the end, and older ones lack the last.
+            // A newer build adds fields at the end, and older builds lack the last fields.
             let mut older = body[..body.len() - 13 - 20 - 25].to_vec();
             body.extend(more);
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             let hello = Hello {
-                speaks_every_ms: 0,
+                keepalive_interval_ms: 0,
                 max_entry_bytes: 0,
                 serves_groups: false,
                 found_batches: Vec::new(),
@@ -508,8 +508,8 @@ mod tests {
                 ..offer.hello.clone()
             };
             prop_assert_eq!(decode_offer(FrameKind::Hello, &older), Ok(HandshakeOffer { hello: hello.clone(), ..offer }));
-            older.truncate(older.len() - 4 - 8 * offer.hello.earlier.len());
-            let hello = Hello { earlier: Vec::new(), ..hello };
+            older.truncate(older.len() - 4 - 8 * offer.hello.earlier_nonces.len());
+            let hello = Hello { earlier_nonces: Vec::new(), ..hello };
             prop_assert_eq!(decode_offer(FrameKind::Hello, &older), Ok(HandshakeOffer { hello, ..offer }));
         }
 
@@ -521,42 +521,44 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_answered_with_a_value_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn decoding_garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             let _ = decode_offer(FrameKind::Welcome, &bytes);
             let _ = decode_refusal(&bytes);
         }
     }
 
-    fn one(from: NodeId, to: NodeId) -> Hello {
+    fn peer_hello(from: NodeId, to: NodeId) -> Hello {
         let (cluster, identity) = ("test".into(), u128::from(from));
         Hello { cluster, from, to, identity, boot: 1, nonce: from, role: Role::Peer, ..Hello::default() }
     }
 
     #[test]
-    fn only_the_node_that_was_meant_may_answer() {
-        let code = |ours: Hello, theirs: Hello| check_ends(&ours, &theirs).map_err(|refusal| refusal.code);
-        assert_eq!(code(one(1, 2), one(2, 1)), Ok(()));
-        assert_eq!(code(one(1, 2), one(2, 3)), Err(RefusalCode::WrongNode));
-        assert_eq!(code(one(1, 2), Hello { role: Role::Client, ..one(2, 1) }), Err(RefusalCode::Role));
+    fn only_the_dialled_node_may_answer() {
+        let code = |ours: Hello, theirs: Hello| check_peer_hello(&ours, &theirs).map_err(|refusal| refusal.code);
+        assert_eq!(code(peer_hello(1, 2), peer_hello(2, 1)), Ok(()));
+        assert_eq!(code(peer_hello(1, 2), peer_hello(2, 3)), Err(RefusalCode::WrongNode));
+        assert_eq!(code(peer_hello(1, 2), Hello { role: Role::Client, ..peer_hello(2, 1) }), Err(RefusalCode::Role));
         let snapshot = |hello| Hello { role: Role::Snapshot, ..hello };
-        assert_eq!(code(snapshot(one(1, 2)), snapshot(one(2, 1))), Ok(()));
-        assert_eq!(code(snapshot(one(1, 2)), one(2, 1)), Err(RefusalCode::Role));
-        assert_eq!(code(one(1, 2), snapshot(one(2, 1))), Err(RefusalCode::Role));
+        assert_eq!(code(snapshot(peer_hello(1, 2)), snapshot(peer_hello(2, 1))), Ok(()));
+        assert_eq!(code(snapshot(peer_hello(1, 2)), peer_hello(2, 1)), Err(RefusalCode::Role));
+        assert_eq!(code(peer_hello(1, 2), snapshot(peer_hello(2, 1))), Err(RefusalCode::Role));
         for (theirs, expected) in [
-            (one(1, 2), "lists itself"),
-            (Hello { nonce: 9, ..one(1, 2) }, "copy of its data directory"),
-            (Hello { identity: 9, ..one(1, 2) }, "another node runs under id 1"),
+            (peer_hello(1, 2), "lists itself"),
+            (Hello { nonce: 9, ..peer_hello(1, 2) }, "copy of its data directory"),
+            (Hello { identity: 9, ..peer_hello(1, 2) }, "another node runs under id 1"),
         ] {
-            let refusal = check_ends(&one(1, 1), &theirs).err().unwrap();
+            let refusal = check_peer_hello(&peer_hello(1, 1), &theirs).err().unwrap();
             assert!(refusal.reason.contains(expected), "{refusal}");
             assert_eq!(refusal.code, RefusalCode::SelfConnection);
         }
     }
 
     #[test]
-    fn a_tool_is_no_node_and_need_not_name_a_node() {
-        let code =
-            |from, to| check_admin(2, &Hello { role: Role::Admin, ..one(from, to) }).map_err(|refusal| refusal.code);
+    fn a_tool_has_no_node_id_and_need_not_name_a_node() {
+        let code = |from, to| {
+            check_non_node_hello(2, &Hello { role: Role::Admin, ..peer_hello(from, to) })
+                .map_err(|refusal| refusal.code)
+        };
         assert_eq!(code(0, 0), Ok(()));
         assert_eq!(code(0, 2), Ok(()));
         assert_eq!(code(0, 3), Err(RefusalCode::WrongNode));
@@ -564,8 +566,8 @@ mod tests {
     }
 
     #[test]
-    fn a_role_of_a_newer_build_is_refused_for_what_it_is() {
-        let mut frame = encode_offer(FrameKind::Hello, &HandshakeOffer::new(one(1, 2))).unwrap();
+    fn an_unknown_role_is_refused_with_advice_to_upgrade() {
+        let mut frame = encode_offer(FrameKind::Hello, &HandshakeOffer::new(peer_hello(1, 2))).unwrap();
         frame[HEADER_LEN + 2] = 9;
         let error = decode_offer(FrameKind::Hello, &frame[HEADER_LEN..]).err().unwrap().to_string();
         assert!(error.contains("role 9") && error.contains("upgrade"), "{error}");
@@ -573,15 +575,15 @@ mod tests {
 
     #[test]
     fn a_missing_common_version_is_an_error() {
-        let newer = HandshakeOffer { version_min: 2, version_max: 3, ..HandshakeOffer::new(one(2, 1)) };
+        let newer = HandshakeOffer { version_min: 2, version_max: 3, ..HandshakeOffer::new(peer_hello(2, 1)) };
         let refusal = newer.common_version().err().unwrap();
         assert_eq!(refusal.code, RefusalCode::Version);
         assert!(refusal.reason.contains("2 to 3"), "{refusal}");
-        assert_eq!(HandshakeOffer { version_max: 3, ..HandshakeOffer::new(one(2, 1)) }.common_version(), Ok(1));
+        assert_eq!(HandshakeOffer { version_max: 3, ..HandshakeOffer::new(peer_hello(2, 1)) }.common_version(), Ok(1));
     }
 
     #[test]
-    fn a_refusal_from_outside_cannot_write_its_own_log_lines() {
+    fn control_characters_in_a_received_refusal_are_replaced() {
         let refusal = Refusal::new(RefusalCode::Other(7), "one\ntwo\x1b[0m");
         let read = decode_refusal(&encode_refusal(&refusal)[HEADER_LEN..]).unwrap();
         assert_eq!(read.reason, "one two [0m");
@@ -589,7 +591,7 @@ mod tests {
 
     #[test]
     fn an_offer_that_is_too_large_is_not_sent() {
-        let hello = Hello { formation: vec![0; HANDSHAKE_BYTES_MAX], ..one(1, 2) };
+        let hello = Hello { formation: vec![0; HANDSHAKE_BYTES_MAX], ..peer_hello(1, 2) };
         assert!(encode_offer(FrameKind::Hello, &HandshakeOffer::new(hello)).is_err());
     }
 }

@@ -24,8 +24,8 @@ fn is_transient(code: RefusalCode, occurrence: Occurrence) -> bool {
 /// Limits how often messages about connections are logged.
 pub(in crate::transport) struct LogLimits {
     peers: RefCell<LogLimiter>,
-    /// For connections without a completed handshake. Separate, because their senders choose the text, and must not
-    /// silence messages about peers.
+    /// For connections without a completed handshake. This limiter is separate, because the other side chooses the
+    /// text, and must not be able to suppress messages about peers.
     unauthenticated: RefCell<LogLimiter>,
 }
 
@@ -38,17 +38,17 @@ impl Default for LogLimits {
 
 impl Peers {
     /// Whether this message about a peer may be logged now.
-    pub fn may_log(&self, what: impl Hash) -> bool {
-        self.log_limits.peers.borrow_mut().may_log(what, Instant::now())
+    pub fn may_log(&self, key: impl Hash) -> bool {
+        self.log_limits.peers.borrow_mut().may_log(key, Instant::now())
     }
 
     /// Whether this message about a connection without a completed handshake may be logged now.
-    pub fn may_log_unauthenticated(&self, what: impl Hash) -> bool {
-        self.log_limits.unauthenticated.borrow_mut().may_log(what, Instant::now())
+    pub fn may_log_unauthenticated(&self, key: impl Hash) -> bool {
+        self.log_limits.unauthenticated.borrow_mut().may_log(key, Instant::now())
     }
 
     /// Logs and reports a refused connection from `from`, whose sender claims to be `peer`.
-    pub fn refused_inbound(&self, peer: NodeId, by_us: bool, from: SocketAddr, refusal: &Refusal) {
+    pub fn report_inbound_refusal(&self, peer: NodeId, by_us: bool, from: SocketAddr, refusal: &Refusal) {
         let Refusal { code, reason } = refusal.clone();
         let occurrence =
             self.log_limits.unauthenticated.borrow_mut().occurrence((peer, by_us, code, &reason), Instant::now());
@@ -57,7 +57,7 @@ impl Peers {
             true => format!("refused a connection of node {peer}: {reason}"),
             false => format!("node {peer} dialled, and refused this node: {reason}"),
         };
-        // If a node reached the wrong one, the node that dialled warns: its list of members is wrong.
+        // If the dialer has reached the wrong node, only the dialer logs a warning: its list of members is wrong.
         match is_transient(code, occurrence) || by_us && code == RefusalCode::WrongNode {
             true => tracing::info!(node = self.me, peer, %from, ?code, "{text}"),
             false => tracing::warn!(node = self.me, peer, %from, ?code, "{text}"),
@@ -66,7 +66,7 @@ impl Peers {
     }
 
     /// Logs that an operator's tool was refused, or a new node that asks to join.
-    pub fn refused_tool(&self, from: SocketAddr, refusal: &Refusal) {
+    pub fn log_tool_refusal(&self, from: SocketAddr, refusal: &Refusal) {
         let Refusal { code, reason } = refusal;
         if self.may_log_unauthenticated((code, reason)) {
             tracing::warn!(node = self.me, %from, ?code, "refused a tool or new node: {reason}");
@@ -74,7 +74,7 @@ impl Peers {
     }
 
     /// Logs why a client was refused. `source` is its address; `None` for the Unix socket.
-    pub fn refused_client(&self, source: Option<IpAddr>, refusal: &Refusal) {
+    pub fn log_client_refusal(&self, source: Option<IpAddr>, refusal: &Refusal) {
         let Refusal { code, reason } = refusal;
         if self.may_log_unauthenticated((source, code, reason)) {
             let from = source.map_or("this machine".to_owned(), |source| source.to_string());
@@ -83,7 +83,7 @@ impl Peers {
     }
 
     /// Logs that TLS failed with an unauthenticated sender.
-    pub fn refused_tls(&self, source: IpAddr, by_us: bool, from: SocketAddr, refusal: &Refusal) {
+    pub fn log_tls_refusal(&self, source: IpAddr, by_us: bool, from: SocketAddr, refusal: &Refusal) {
         // The other side can vary the reason, so the rate limit of log lines does not distinguish reasons.
         if !self.may_log_unauthenticated((source, by_us, "tls")) {
             return;
@@ -96,7 +96,7 @@ impl Peers {
     }
 
     /// Logs and reports a refused connection that this node had dialled.
-    pub fn refused(&self, peer: NodeId, by_us: bool, refusal: &Refusal) {
+    pub fn report_outbound_refusal(&self, peer: NodeId, by_us: bool, refusal: &Refusal) {
         let (code, reason) = (refusal.code, refusal.reason.clone());
         let occurrence = self.log_limits.peers.borrow_mut().occurrence((peer, by_us, code, &reason), Instant::now());
         let Some(occurrence) = occurrence else { return };

@@ -4,17 +4,17 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// The peer itself, in a handshake.
-    Itself,
+    Advertised,
     /// This node has reached the peer there by dialling.
     Dialled,
     /// This node's configuration.
-    Listed,
+    Configured,
     /// The cluster's log, as far as this node has applied it.
-    Logged,
+    RaftLog,
     /// Another peer that has applied more of the log.
     Reported,
     /// An earlier start of this node has reached the peer there.
-    Remembered,
+    Persisted,
 }
 
 /// The addresses of one peer, in the order in which they are tried. A wrong address does no harm: the handshake checks
@@ -29,19 +29,19 @@ pub struct Addresses {
 impl Addresses {
     /// Sets the address of a source. Returns `true` if no source had this address before.
     ///
-    /// New addresses are tried first. But the peer's own address ([`Source::Itself`]) stays before those that this node
-    /// has dialled or got from another peer.
+    /// New addresses are tried first. But the peer's own address ([`Source::Advertised`]) stays ahead of addresses that
+    /// this node has dialled or received from another peer.
     pub fn learn(&mut self, source: Source, address: &str) -> bool {
         let is_new = !self.known().any(|known| known == address);
         self.known.retain(|(other, _)| *other != source);
-        let is_advertised = matches!(self.known.first(), Some((Source::Itself, _)));
+        let is_advertised = matches!(self.known.first(), Some((Source::Advertised, _)));
         let at = usize::from(is_advertised && matches!(source, Source::Dialled | Source::Reported));
         self.known.insert(at, (source, address.to_owned()));
         is_new
     }
 
     /// Sets addresses to try after all known ones.
-    pub fn guess(&mut self, addresses: Vec<String>) {
+    pub fn set_guesses(&mut self, addresses: Vec<String>) {
         self.guesses = addresses;
     }
 
@@ -51,7 +51,7 @@ impl Addresses {
     }
 
     /// The address from this source.
-    pub fn of(&self, source: Source) -> Option<&str> {
+    pub fn by_source(&self, source: Source) -> Option<&str> {
         self.known.iter().find(|(other, _)| *other == source).map(|(_, address)| address.as_str())
     }
 
@@ -73,7 +73,7 @@ impl Addresses {
 /// One configured address.
 impl<T: AsRef<str> + ?Sized> From<&T> for Addresses {
     fn from(address: &T) -> Self {
-        Self { known: vec![(Source::Listed, address.as_ref().to_owned())], guesses: Vec::new() }
+        Self { known: vec![(Source::Configured, address.as_ref().to_owned())], guesses: Vec::new() }
     }
 }
 
@@ -84,30 +84,30 @@ mod tests {
     #[test]
     fn the_latest_address_of_each_source_is_kept() {
         let mut addresses = Addresses::default();
-        assert!(addresses.learn(Source::Logged, "old:1") && addresses.learn(Source::Listed, "new:1"));
-        // A log that is applied again contains all earlier addresses of the peer.
+        assert!(addresses.learn(Source::RaftLog, "old:1") && addresses.learn(Source::Configured, "new:1"));
+        // Replaying the log reports all earlier addresses of the peer again.
         for place in 2..20 {
-            assert!(addresses.learn(Source::Logged, &format!("old:{place}")));
+            assert!(addresses.learn(Source::RaftLog, &format!("old:{place}")));
         }
         assert_eq!(addresses.all(), ["old:19", "new:1"]);
         assert!(!addresses.learn(Source::Dialled, "new:1"), "it is known");
         assert_eq!(addresses.all(), ["new:1", "old:19"], "it has answered there");
-        assert!(addresses.learn(Source::Itself, "own:1"));
+        assert!(addresses.learn(Source::Advertised, "own:1"));
         assert!(addresses.learn(Source::Reported, "reported:1"));
         addresses.learn(Source::Dialled, "new:1");
         assert_eq!(addresses.all(), ["own:1", "new:1", "reported:1", "old:19"], "the peer's own address stays first");
-        assert!(addresses.learn(Source::Logged, "moved:1"));
+        assert!(addresses.learn(Source::RaftLog, "moved:1"));
         assert_eq!(addresses.first(), Some("moved:1"));
-        assert_eq!(addresses.of(Source::Dialled), Some("new:1"));
+        assert_eq!(addresses.by_source(Source::Dialled), Some("new:1"));
     }
 
     #[test]
-    fn guesses_come_last_and_are_no_knowledge() {
+    fn guesses_are_tried_last_and_do_not_count_as_known() {
         let mut addresses = Addresses::default();
-        addresses.learn(Source::Listed, "one:1");
-        addresses.guess(vec!["one:1".into(), "two:1".into()]);
+        addresses.learn(Source::Configured, "one:1");
+        addresses.set_guesses(vec!["one:1".into(), "two:1".into()]);
         assert_eq!(addresses.all(), ["one:1", "two:1"]);
         assert_eq!(addresses.known().collect::<Vec<_>>(), ["one:1"]);
-        assert!(addresses.learn(Source::Itself, "two:1"));
+        assert!(addresses.learn(Source::Advertised, "two:1"));
     }
 }

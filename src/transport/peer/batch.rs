@@ -10,8 +10,8 @@ use crate::transport::wire::{self, FrameKind, Rejected, Size, WireError, HEADER_
 /// so that the receiver can already handle the first.
 const FRAME_WEIGHT_SOFT_MAX: usize = 1 << 20;
 
-/// The memory of a larger buffer is freed once it is written.
-const KEPT_CAPACITY_MAX: usize = 4 << 20;
+/// A buffer with more capacity than this is freed once it is written.
+const RETAINED_CAPACITY_MAX: usize = 4 << 20;
 
 /// Frames, in the order in which their items were added. An item joins the last frame if that has the same kind and
 /// group.
@@ -20,12 +20,12 @@ const KEPT_CAPACITY_MAX: usize = 4 << 20;
 #[derive(Debug)]
 pub struct FrameBatch {
     bytes: Vec<u8>,
-    open: Option<Open>,
+    open: Option<OpenFrame>,
     frame_bytes_max: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Open {
+struct OpenFrame {
     start: usize,
     kind: FrameKind,
     group: GroupId,
@@ -44,7 +44,7 @@ impl FrameBatch {
     /// It is too large for a frame. The batch is unchanged.
     pub fn raft(&mut self, group: GroupId, message: &Message) -> Result<(), WireError> {
         let size = wire::size_of_message(message);
-        self.make_room(FrameKind::Raft, group, size)?;
+        self.prepare_frame(FrameKind::Raft, group, size)?;
         wire::put_message(&mut self.bytes, message, size);
         Ok(())
     }
@@ -54,7 +54,7 @@ impl FrameBatch {
     /// # Errors
     /// It is too large for a frame. The batch is unchanged.
     pub fn propose(&mut self, group: GroupId, command: &Command) -> Result<(), WireError> {
-        self.make_room(FrameKind::Propose, group, wire::size_of_command(command))?;
+        self.prepare_frame(FrameKind::Propose, group, wire::size_of_command(command))?;
         wire::put_command(&mut self.bytes, command);
         Ok(())
     }
@@ -104,7 +104,7 @@ impl FrameBatch {
     /// Completes the last frame and returns the buffer to be written. The caller must leave it empty.
     pub fn close(&mut self) -> &mut Vec<u8> {
         if let Some(open) = self.open.take() {
-            // `make_room` has kept every open frame within the limit.
+            // `prepare_frame` has kept every open frame within the limit.
             let _ = wire::end(&mut self.bytes, open.start, self.frame_bytes_max);
         }
         &mut self.bytes
@@ -117,14 +117,14 @@ impl FrameBatch {
         self.shrink();
     }
 
-    /// Frees the memory of an unusually large round.
+    /// Frees the buffer if it is empty and unusually large.
     pub fn shrink(&mut self) {
-        if self.bytes.is_empty() && self.bytes.capacity() > KEPT_CAPACITY_MAX {
+        if self.bytes.is_empty() && self.bytes.capacity() > RETAINED_CAPACITY_MAX {
             self.bytes = Vec::new();
         }
     }
 
-    fn make_room(&mut self, kind: FrameKind, group: GroupId, size: Size) -> Result<(), WireError> {
+    fn prepare_frame(&mut self, kind: FrameKind, group: GroupId, size: Size) -> Result<(), WireError> {
         if size.weight > self.frame_bytes_max {
             return Err(WireError::TooHeavy { limit: self.frame_bytes_max });
         }
@@ -135,7 +135,7 @@ impl FrameBatch {
             }
             _ => {
                 let start = wire::begin(self.close(), PROTOCOL_VERSION, kind, group);
-                self.open = Some(Open { start, kind, group, weight: size.weight });
+                self.open = Some(OpenFrame { start, kind, group, weight: size.weight });
             }
         }
         Ok(())
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_cut_when_it_has_grown() {
+    fn a_new_frame_begins_at_the_soft_limit() {
         let mut batch = FrameBatch::new(64 << 20);
         for _ in 0..5 {
             batch.propose(1, &Command::new(&vec![7; 400 << 10])).unwrap();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_frame_can_hold_is_refused_and_leaves_the_batch_as_it_was() {
+    fn an_oversized_item_is_refused_and_leaves_the_batch_unchanged() {
         let mut batch = FrameBatch::new(1000);
         batch.propose(1, &Command::new(b"before")).unwrap();
         assert!(batch.propose(1, &Command::new(&[0; 1000])).is_err());

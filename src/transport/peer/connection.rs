@@ -9,10 +9,10 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use super::idle::IdleConnection;
+use super::idle::IdleTracker;
 use super::peers::Peers;
 use super::socket_writer::SocketWriter;
-use super::traffic::Traffic;
+use super::traffic::TrafficCounters;
 use crate::engine::NodeId;
 use crate::measures::Limit;
 use crate::transport::events::NetworkEvent;
@@ -53,12 +53,12 @@ pub(in crate::transport) struct Connection {
     writer: SocketWriter,
     /// Encrypts the connection, if there is TLS.
     session: Option<RefCell<TlsSession>>,
-    traffic: Rc<Traffic>,
+    traffic: Rc<TrafficCounters>,
     /// Detects that nothing arrives any more.
-    pub idle: IdleConnection,
+    pub idle: IdleTracker,
     open: Cell<bool>,
     has_sent_goodbye: Cell<bool>,
-    closing: Notify,
+    closed_notify: Notify,
     /// The reader and writer tasks, which end with the connection.
     pub tasks: RefCell<Vec<AbortHandle>>,
 }
@@ -71,12 +71,12 @@ impl Connection {
         dialled: bool,
         write: OwnedWriteHalf,
         session: Option<TlsSession>,
-        traffic: Rc<Traffic>,
+        traffic: Rc<TrafficCounters>,
     ) -> Self {
         Self {
             number,
             peer,
-            idle: IdleConnection::new(hello.speaks_every_ms),
+            idle: IdleTracker::new(hello.keepalive_interval_ms),
             hello: Rc::new(hello),
             dialled,
             writer: SocketWriter::new(write),
@@ -84,7 +84,7 @@ impl Connection {
             traffic,
             open: Cell::new(true),
             has_sent_goodbye: Cell::new(false),
-            closing: Notify::new(),
+            closed_notify: Notify::new(),
             tasks: RefCell::default(),
         }
     }
@@ -95,7 +95,7 @@ impl Connection {
 
     pub async fn closed(&self) {
         while self.open.get() {
-            self.closing.notified().await;
+            self.closed_notify.notified().await;
         }
     }
 
@@ -110,7 +110,7 @@ impl Connection {
         // The aborted tasks drop the socket only when the runtime gets to them, but the peer should see the end of
         // the stream now. The shutdown fails if the peer has closed first.
         let _ = self.writer.shut_down();
-        self.closing.notify_waiters();
+        self.closed_notify.notify_waiters();
         true
     }
 
@@ -135,16 +135,16 @@ impl Connection {
         self.writer.unsent_bytes()
     }
 
-    /// Writes what the socket takes of `buffer` without waiting. The writer task gets the rest. `buffer` is empty
-    /// afterwards.
+    /// Writes as much of `buffer` as the socket accepts without waiting. The writer task gets the rest. `buffer` is
+    /// empty afterwards.
     ///
     /// # Errors
     /// Why the connection has to be closed.
     pub fn send(&self, buffer: &mut Vec<u8>, backlog_bytes_max: usize) -> Result<(), String> {
         if let Some(session) = &self.session {
-            session.borrow_mut().seal(buffer).map_err(|error| format!("encrypting for it failed: {error}"))?;
+            session.borrow_mut().encrypt(buffer).map_err(|error| format!("encrypting for it failed: {error}"))?;
         }
-        self.traffic.send(buffer.len());
+        self.traffic.record_sent(buffer.len());
         self.writer.write(buffer, backlog_bytes_max)
     }
 
@@ -156,20 +156,20 @@ impl Connection {
 
     /// The reader task: turns received frames into events.
     pub async fn run_reader(self: Rc<Self>, version: u8, read: OwnedReadHalf, peers: Rc<Peers>) {
-        let (connection, buffer, sealed) = (Rc::clone(&self), ReadBuffer::default(), Vec::new());
-        let mut reader = Reader { connection, version, read, sealed, buffer };
+        let (connection, buffer, ciphertext) = (Rc::clone(&self), ReadBuffer::default(), Vec::new());
+        let mut reader = Reader { connection, version, read, ciphertext, buffer };
         let end: ConnectionEnd = loop {
             if !peers.is_closing() {
-                peers.events.room(peers.options.unread_bytes_max).await;
+                peers.events.wait_for_capacity(peers.options.unread_bytes_max).await;
             }
             reader.buffer.make_room(READ_BYTES_MIN);
             match reader.read().await {
-                Ok(ReadOutcome::Nothing) => break "the peer closed the connection".into(),
+                Ok(ReadOutcome::Eof) => break "the peer closed the connection".into(),
                 Ok(outcome) => {
                     if let Err(end) = reader.handle_frames(&peers) {
                         break end;
                     }
-                    if outcome == ReadOutcome::More {
+                    if outcome == ReadOutcome::BufferFull {
                         // There may be more to read, but the driver runs first.
                         tokio::task::yield_now().await;
                     }
@@ -185,18 +185,18 @@ impl Connection {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReadOutcome {
     /// The stream has ended.
-    Nothing,
-    /// Everything that had arrived.
-    All,
+    Eof,
+    /// All data that had arrived was read.
+    Drained,
     /// The buffer was filled, so there may be more.
-    More,
+    BufferFull,
 }
 
 impl ReadOutcome {
-    fn some(is_full: bool) -> Self {
+    fn with_data(is_full: bool) -> Self {
         match is_full {
-            true => Self::More,
-            false => Self::All,
+            true => Self::BufferFull,
+            false => Self::Drained,
         }
     }
 }
@@ -206,7 +206,7 @@ struct Reader {
     version: u8,
     read: OwnedReadHalf,
     /// Encrypted data from the socket, if there is TLS.
-    sealed: Vec<u8>,
+    ciphertext: Vec<u8>,
     buffer: ReadBuffer,
 }
 
@@ -217,30 +217,31 @@ impl Reader {
         let Some(session) = &self.connection.session else {
             let room = buffer.capacity() - buffer.len();
             let count = self.read.read_buf(buffer).await?;
-            self.connection.traffic.receive(count);
-            self.connection.idle.received();
+            self.connection.traffic.record_received(count);
+            self.connection.idle.record_receive();
             return Ok(match count {
-                0 => ReadOutcome::Nothing,
-                count => ReadOutcome::some(count == room),
+                0 => ReadOutcome::Eof,
+                count => ReadOutcome::with_data(count == room),
             });
         };
         loop {
             // The first time, this decrypts what arrived directly after the handshake.
-            let (before, outcome) = (buffer.len(), ReadOutcome::some(self.sealed.len() == self.sealed.capacity()));
-            let has_answer = session.borrow_mut().open(&self.sealed, buffer)?;
-            self.sealed.clear();
-            if has_answer {
+            let (before, outcome) =
+                (buffer.len(), ReadOutcome::with_data(self.ciphertext.len() == self.ciphertext.capacity()));
+            let wants_write = session.borrow_mut().decrypt(&self.ciphertext, buffer)?;
+            self.ciphertext.clear();
+            if wants_write {
                 self.connection.send(&mut Vec::new(), usize::MAX).map_err(io::Error::other)?;
             }
             if buffer.len() > before {
                 return Ok(outcome);
             }
-            self.sealed.reserve(READ_BYTES_MIN);
-            let count = self.read.read_buf(&mut self.sealed).await?;
-            self.connection.traffic.receive(count);
-            self.connection.idle.received();
+            self.ciphertext.reserve(READ_BYTES_MIN);
+            let count = self.read.read_buf(&mut self.ciphertext).await?;
+            self.connection.traffic.record_received(count);
+            self.connection.idle.record_receive();
             if count == 0 {
-                return Ok(ReadOutcome::Nothing);
+                return Ok(ReadOutcome::Eof);
             }
         }
     }
@@ -264,8 +265,8 @@ impl Reader {
 impl Connection {
     /// Ends the connection of a peer that breaks the protocol, and sends it the reason.
     fn refuse(&self, error: &WireError, peers: &Peers) -> ConnectionEnd {
-        if error.is_of_size() {
-            peers.limits.reached(Limit::FrameBytes);
+        if error.is_too_large() {
+            peers.limits.record_refusal(Limit::FrameBytes);
         }
         let refusal = Refusal::new(RefusalCode::Malformed, error.to_string());
         // This may fail: the connection ends in any case.
@@ -280,10 +281,10 @@ impl Connection {
         match header.kind {
             FrameKind::Raft => {
                 let (mut messages, weight) = wire::decode_raft(body, weight_max)?;
-                let all = messages.len();
+                let received_count = messages.len();
                 messages.retain(|message| message.from == from);
-                if messages.len() < all {
-                    peers.dropped(from, header.group, "it sent Raft messages in another node's name");
+                if messages.len() < received_count {
+                    peers.report_dropped(from, header.group, "it sent Raft messages in another node's name");
                 }
                 if !messages.is_empty() {
                     peers.events.push_raft(from, header.group, messages, weight);
@@ -292,7 +293,11 @@ impl Connection {
             FrameKind::Propose => {
                 let proposed = wire::decode_propose(body, weight_max)?;
                 if let Some(error) = proposed.unreadable {
-                    peers.dropped(from, header.group, &format!("it forwarded a command that cannot be read: {error}"));
+                    peers.report_dropped(
+                        from,
+                        header.group,
+                        &format!("it forwarded a command that cannot be read: {error}"),
+                    );
                 }
                 if !proposed.commands.is_empty() {
                     let event = NetworkEvent::Propose { from, group: header.group, commands: proposed.commands };
@@ -321,7 +326,7 @@ impl Connection {
             }
             FrameKind::Refuse => {
                 let refusal = decode_refusal(body)?;
-                peers.refused(from, false, &refusal);
+                peers.report_outbound_refusal(from, false, &refusal);
                 return Ok(Some(format!("it refused this node: {refusal}").into()));
             }
             // Handshakes are over, and snapshots, tools and clients have connections of their own.

@@ -20,7 +20,7 @@ use crate::transport::tls::stream::MaybeTlsStream;
 
 /// If an address has not answered for this long, the next one is tried as well. Outdated addresses often do not answer
 /// at all.
-const HEAD_START: Duration = Duration::from_secs(1);
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// Attempts to reconnect directly after a connection has ended, and the pause between them. When a process ends, the
 /// system closes its sockets one after another, so its listener may still accept a connection.
@@ -29,36 +29,40 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(5);
 
 /// Keeps a connection to `peer` for as long as the task lives. `dial_now` ends a pause.
 pub(in crate::transport) async fn run(peers: Rc<Peers>, peer: NodeId, dial_now: Rc<Notify>) {
-    let mut pause = Pause::new(peers.options.redial_min, peers.options.redial_max);
+    let mut backoff = Backoff::new(peers.options.redial_min, peers.options.redial_max);
     loop {
-        if let Some(connection) = peers.dialled(peer) {
+        if let Some(connection) = peers.outbound_connection(peer) {
             let since = Instant::now();
             connection.closed().await;
             drop(connection);
             // Discards requests to dial that came while there was a connection.
             tokio::select! { biased; () = dial_now.notified() => {} () = std::future::ready(()) => {} }
             if since.elapsed() >= peers.options.stable_after {
-                pause.reset();
-                if dial_again(&peers, peer).await {
+                backoff.reset();
+                if redial_last_endpoint(&peers, peer).await {
                     continue;
                 }
             }
         } else {
             match dial(&peers, peer).await {
                 Ok(()) => continue,
-                Err(failures) => report(&peers, peer, &failures),
+                Err(failures) => report_failures(&peers, peer, &failures),
             }
         }
-        tokio::select! { () = sleep(pause.next()) => {} () = dial_now.notified() => {} }
+        tokio::select! { () = sleep(backoff.next()) => {} () = dial_now.notified() => {} }
     }
 }
 
-fn report(peers: &Peers, peer: NodeId, failures: &Failures) {
+fn report_failures(peers: &Peers, peer: NodeId, failures: &DialErrors) {
     let mut is_refused = false;
-    for (_, error) in failures.0.iter().filter(|(_, error)| failures.0.len() == 1 || !error.is_other_node()) {
+    for (_, error) in failures.0.iter().filter(|(_, error)| failures.0.len() == 1 || !error.is_wrong_node()) {
         match error {
-            DialError::Handshake(HandshakeError::ByUs { refusal, .. }) => peers.refused(peer, true, refusal),
-            DialError::Handshake(HandshakeError::ByThem { refusal, .. }) => peers.refused(peer, false, refusal),
+            DialError::Handshake(HandshakeError::ByUs { refusal, .. }) => {
+                peers.report_outbound_refusal(peer, true, refusal)
+            }
+            DialError::Handshake(HandshakeError::ByThem { refusal, .. }) => {
+                peers.report_outbound_refusal(peer, false, refusal)
+            }
             _ => continue,
         }
         is_refused = true;
@@ -66,17 +70,17 @@ fn report(peers: &Peers, peer: NodeId, failures: &Failures) {
     if !is_refused && peers.may_log((peer, "dial", failures.to_string())) {
         tracing::info!(node = peers.me, peer, "cannot reach node {peer}, still trying: {failures}");
     }
-    peers.set_trouble(peer, failures.to_string());
+    peers.set_dial_error(peer, failures.to_string());
 }
 
-/// Why a peer was reached at none of its addresses.
+/// Why dialling a peer failed: the error at each of its addresses.
 #[derive(Debug)]
-pub(in crate::transport) struct Failures(Vec<(String, DialError)>);
+pub(in crate::transport) struct DialErrors(Vec<(String, DialError)>);
 
-impl Failures {
+impl DialErrors {
     /// Whether the right peer answered, and it or this node refused the connection.
     pub fn is_by_peer(&self) -> bool {
-        self.0.iter().any(|(_, error)| error.is_refusal() && !error.is_other_node())
+        self.0.iter().any(|(_, error)| error.is_refusal() && !error.is_wrong_node())
     }
 
     /// Whether another attempt would fail in the same way: the handshake with the right peer ended in a refusal, or
@@ -86,16 +90,16 @@ impl Failures {
     }
 }
 
-impl std::fmt::Display for Failures {
+impl std::fmt::Display for DialErrors {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.0.is_empty() {
             return f.write_str("no address of it is known");
         }
         for (at, (address, error)) in self.0.iter().enumerate() {
-            let next = if at == 0 { "" } else { "; " };
+            let separator = if at == 0 { "" } else { "; " };
             match error {
-                DialError::Handshake(error) if self.0.len() > 1 => write!(f, "{next}at {address}, {error}")?,
-                error => write!(f, "{next}{error}")?,
+                DialError::Handshake(error) if self.0.len() > 1 => write!(f, "{separator}at {address}, {error}")?,
+                error => write!(f, "{separator}{error}")?,
             }
         }
         Ok(())
@@ -114,9 +118,9 @@ pub(in crate::transport) enum DialError {
         "{address} accepted a connection, but the handshake did not end within {limit:?}: a process or disk at either end \
          hangs, or the network drops data"
     )]
-    Slow { address: String, limit: Duration },
+    HandshakeTimeout { address: String, limit: Duration },
     #[error("the connection to {address} has closed, or the peer has restarted since")]
-    Late { address: String },
+    Superseded { address: String },
     #[error("{0}")]
     Handshake(#[from] HandshakeError),
 }
@@ -127,7 +131,7 @@ impl DialError {
     }
 
     /// Whether something other than the peer answered. This is normal at an outdated address.
-    fn is_other_node(&self) -> bool {
+    fn is_wrong_node(&self) -> bool {
         use RefusalCode::{Cluster, Lineage, SelfConnection, WrongNode};
         let Self::Handshake(HandshakeError::ByUs { refusal, .. } | HandshakeError::ByThem { refusal, .. }) = self
         else {
@@ -137,21 +141,21 @@ impl DialError {
     }
 }
 
-async fn dial(peers: &Rc<Peers>, peer: NodeId) -> Result<(), Failures> {
-    let (address, handshake, stream) = reach(peers, peer, Role::Peer).await?;
+async fn dial(peers: &Rc<Peers>, peer: NodeId) -> Result<(), DialErrors> {
+    let (address, handshake, stream) = connect_to_peer(peers, peer, Role::Peer).await?;
     if peers.admit(handshake, stream, true) {
-        peers.reached(peer, &address);
+        peers.record_dialled_address(peer, &address);
         return Ok(());
     }
-    Err(Failures(vec![(address.clone(), DialError::Late { address })]))
+    Err(DialErrors(vec![(address.clone(), DialError::Superseded { address })]))
 }
 
 /// Dials `peer` again immediately, at the endpoint where it was connected until now. This soon shows whether the peer's
 /// process has ended ([`crate::transport::peer::ended`]). Returns whether there is a new connection.
-async fn dial_again(peers: &Rc<Peers>, peer: NodeId) -> bool {
+async fn redial_last_endpoint(peers: &Rc<Peers>, peer: NodeId) -> bool {
     for _ in 0..RECONNECT_ATTEMPTS {
         let Some((address, endpoint)) = peers.last_endpoint(peer) else { return false };
-        match timeout(HEAD_START, reach_endpoint(peers, peer, Role::Peer, &address, endpoint)).await {
+        match timeout(NEXT_ADDRESS_DELAY, connect_endpoint(peers, peer, Role::Peer, &address, endpoint)).await {
             Ok(Ok((handshake, stream))) => return peers.admit(handshake, stream, true),
             Ok(Err(DialError::Handshake(HandshakeError::Io(_)))) => sleep(RECONNECT_PAUSE).await,
             _ => return false,
@@ -164,22 +168,22 @@ async fn dial_again(peers: &Rc<Peers>, peer: NodeId) -> bool {
 type Attempt<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// Dials `peer` at its addresses, until the handshake succeeds at one of them.
-pub(in crate::transport) async fn reach(
+pub(in crate::transport) async fn connect_to_peer(
     peers: &Peers,
     peer: NodeId,
     role: Role,
-) -> Result<(String, Handshake, MaybeTlsStream), Failures> {
+) -> Result<(String, Handshake, MaybeTlsStream), DialErrors> {
     let addresses = peers.addresses(peer).all();
-    let (mut waiting, mut failures) = (addresses.iter(), Vec::new());
+    let (mut untried, mut failures) = (addresses.iter(), Vec::new());
     let mut pending = Vec::<Attempt<'_, (&String, Result<(Handshake, MaybeTlsStream), DialError>)>>::new();
     loop {
-        if let Some(address) = waiting.next() {
-            pending.push(Box::pin(async move { (address, reach_at(peers, peer, role, address).await) }));
+        if let Some(address) = untried.next() {
+            pending.push(Box::pin(async move { (address, connect_at(peers, peer, role, address).await) }));
         } else if pending.is_empty() {
-            return Err(Failures(failures));
+            return Err(DialErrors(failures));
         }
-        let limit = if waiting.len() > 0 { HEAD_START } else { Duration::MAX };
-        match timeout(limit, first_of(&mut pending)).await {
+        let limit = if untried.len() > 0 { NEXT_ADDRESS_DELAY } else { Duration::MAX };
+        match timeout(limit, first_completed(&mut pending)).await {
             Ok((address, Ok((handshake, stream)))) => return Ok((address.clone(), handshake, stream)),
             Ok((address, Err(error))) => failures.push((address.clone(), error)),
             Err(_) => {}
@@ -188,7 +192,7 @@ pub(in crate::transport) async fn reach(
 }
 
 /// Waits for the first attempt that ends, and removes it.
-async fn first_of<T>(pending: &mut Vec<Attempt<'_, T>>) -> T {
+async fn first_completed<T>(pending: &mut Vec<Attempt<'_, T>>) -> T {
     poll_fn(|context| {
         let ended = pending.iter_mut().enumerate().find_map(|(at, work)| match work.as_mut().poll(context) {
             Poll::Ready(result) => Some((at, result)),
@@ -202,7 +206,7 @@ async fn first_of<T>(pending: &mut Vec<Attempt<'_, T>>) -> T {
 }
 
 /// Dials `peer` at `address` and completes the handshake.
-async fn reach_at(
+async fn connect_at(
     peers: &Peers,
     peer: NodeId,
     role: Role,
@@ -210,23 +214,23 @@ async fn reach_at(
 ) -> Result<(Handshake, MaybeTlsStream), DialError> {
     let owned_address = || address.to_owned();
     let connect_timeout = peers.options.connect_timeout;
-    let found = within(connect_timeout, peers.options.resolver.resolve(address))
+    let found = with_timeout(connect_timeout, peers.options.resolver.resolve(address))
         .await
         .map_err(|error| DialError::Lookup { address: owned_address(), error })?;
-    let mut last = DialError::NoAddress { address: owned_address() };
+    let mut last_error = DialError::NoAddress { address: owned_address() };
     for endpoint in found {
-        match reach_endpoint(peers, peer, role, address, endpoint).await {
+        match connect_endpoint(peers, peer, role, address, endpoint).await {
             Ok(reached) => return Ok(reached),
             // The peer's refusal says more than a failure at another IP address of its name.
-            Err(_) if last.is_refusal() && !last.is_other_node() => {}
-            Err(error) => last = error,
+            Err(_) if last_error.is_refusal() && !last_error.is_wrong_node() => {}
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-/// Like [`reach_at`], for one `endpoint` to which `address` resolves.
-async fn reach_endpoint(
+/// Like [`connect_at`], for one `endpoint` to which `address` resolves.
+async fn connect_endpoint(
     peers: &Peers,
     peer: NodeId,
     role: Role,
@@ -234,31 +238,32 @@ async fn reach_endpoint(
     endpoint: SocketAddr,
 ) -> Result<(Handshake, MaybeTlsStream), DialError> {
     let owned_address = || address.to_owned();
-    let socket = within(peers.options.connect_timeout, connect(endpoint)).await.map_err(|error| {
+    let socket = with_timeout(peers.options.connect_timeout, connect(endpoint)).await.map_err(|error| {
         if error.kind() == io::ErrorKind::ConnectionRefused {
-            peers.refused_at(peer, endpoint);
+            peers.handle_connection_refused(peer, endpoint);
         }
         DialError::Connect { address: owned_address(), error }
     })?;
     let limit = peers.options.handshake_timeout;
     match timeout(limit, handshake::io::dial(peers, socket, peer, role, address)).await {
         Ok(reached) => Ok(reached?),
-        Err(_) => Err(DialError::Slow { address: owned_address(), limit }),
+        Err(_) => Err(DialError::HandshakeTimeout { address: owned_address(), limit }),
     }
 }
 
-async fn within<T>(limit: Duration, work: impl std::future::Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_timeout<T>(limit: Duration, work: impl std::future::Future<Output = io::Result<T>>) -> io::Result<T> {
     timeout(limit, work).await.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "it took too long")))
 }
 
-/// Pauses that double up to a limit, each shortened at random so that nodes do not dial at the same time.
-pub(crate) struct Pause {
+/// Exponential backoff: pauses double up to a limit. Each is shortened at random (jitter), so that nodes do not dial at
+/// the same time.
+pub(crate) struct Backoff {
     min: Duration,
     max: Duration,
     next: Duration,
 }
 
-impl Pause {
+impl Backoff {
     /// Pauses from `min` up to `max`.
     pub fn new(min: Duration, max: Duration) -> Self {
         Self { min, max: max.max(min), next: min }
@@ -269,13 +274,13 @@ impl Pause {
         self.next = self.min;
     }
 
-    /// Between half and all of the current pause, but never less than the shortest.
+    /// Returns the next pause: between half and all of the current length, but at least `min`. Then doubles the length.
     pub fn next(&mut self) -> Duration {
         let pause = self.next;
         self.next = (pause * 2).min(self.max);
         // Without random numbers there is no jitter, but dialling continues.
-        let chance = getrandom::u32().map_or(1.0, |random| f64::from(random) / f64::from(u32::MAX));
-        pause.mul_f64(0.5 + chance / 2.0).max(self.min)
+        let jitter = getrandom::u32().map_or(1.0, |random| f64::from(random) / f64::from(u32::MAX));
+        pause.mul_f64(0.5 + jitter / 2.0).max(self.min)
     }
 }
 
@@ -286,13 +291,13 @@ mod tests {
     #[test]
     fn pauses_double_up_to_the_limit_and_start_again() {
         let (min, max) = (Duration::from_millis(50), Duration::from_secs(2));
-        let mut pause = Pause::new(min, max);
+        let mut backoff = Backoff::new(min, max);
         for expected in [50, 100, 200, 400, 800, 1600, 2000, 2000] {
             let expected = Duration::from_millis(expected);
-            let found = pause.next();
+            let found = backoff.next();
             assert!(found >= min && found >= expected / 2 && found <= expected, "{found:?} for {expected:?}");
         }
-        pause.reset();
-        assert_eq!(pause.next(), min);
+        backoff.reset();
+        assert_eq!(backoff.next(), min);
     }
 }

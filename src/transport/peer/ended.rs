@@ -1,8 +1,8 @@
 //! Detects that a peer's process has ended, and not only its connection.
 //!
 //! Connections end for many reasons: a broken link, a proxy that closes them, a slow machine.
-//! [`NetworkEvent::Ended`](crate::transport::NetworkEvent::Ended) reports that the process has ended if no connection
-//! to it is left and one of these holds:
+//! [`NetworkEvent::ProcessEnded`](crate::transport::NetworkEvent::ProcessEnded) reports that the process has ended if
+//! no connection to it is left and one of these holds:
 //!
 //! - The peer has sent Goodbye, the frame with which a closing node ends its connections.
 //! - A later start of the same peer was admitted.
@@ -10,8 +10,8 @@
 //!   that no process listens.
 //!
 //! A proxy that accepts and closes connections proves nothing about the process. Neither does an address that does not
-//! answer, or one at which this node has dialled only another start of the peer. A firewall can refuse connections in
-//! place of a running process, so only speed may depend on this, never safety.
+//! answer, or an address at which this node has reached only a different start of the peer. A firewall can refuse
+//! connections while the process still runs. So this event may speed up a failover, but safety must never depend on it.
 
 use std::net::SocketAddr;
 

@@ -2,9 +2,9 @@
 //!
 //! TCP detects a machine that is gone. It does not detect a suspended process, or a proxy, tunnel or sidecar that has
 //! stopped forwarding: their kernels still acknowledge data. So each node sends a frame on each connection to a peer in
-//! each interval of [`NetworkOptions::speaks_every`](crate::transport::NetworkOptions::speaks_every), whichever end
-//! dialled, and announces that interval in its [`Hello`](crate::transport::Hello). A connection on which nothing
-//! arrives for [`ROUNDS_MAX`] intervals is closed, and the dialer makes a new one.
+//! each interval of [`NetworkOptions::keepalive_interval`](crate::transport::NetworkOptions::keepalive_interval),
+//! whichever end dialled, and announces that interval in its [`Hello`](crate::transport::Hello). A connection on which
+//! nothing arrives for [`SILENT_INTERVALS_MAX`] intervals is closed, and the dialer makes a new one.
 //!
 //! The frame contains the sender's wall clock, so that nodes can compare their clocks
 //! ([`PeerTraffic::epoch_ns`](super::traffic::PeerTraffic::epoch_ns)).
@@ -24,65 +24,65 @@ use crate::mutants::{self, Mutant};
 use crate::transport::wire::FrameKind;
 
 /// A connection is closed after this many intervals without a byte.
-const ROUNDS_MAX: u32 = 4;
+const SILENT_INTERVALS_MAX: u32 = 4;
 
-/// How long nothing has arrived on a connection, in rounds of [`run`].
-pub(in crate::transport) struct IdleConnection {
+/// Counts how long nothing has arrived on a connection. [`run`] ticks it once in each keepalive interval.
+pub(in crate::transport) struct IdleTracker {
     /// The peer's interval; zero if it sends no keepalive frames.
-    peer_speaks_every: Duration,
+    peer_interval: Duration,
     has_received: Cell<bool>,
-    silent_rounds: Cell<u32>,
+    silent_ticks: Cell<u32>,
 }
 
-impl IdleConnection {
-    /// `peer_speaks_every_ms` is from the peer's Hello.
-    pub fn new(peer_speaks_every_ms: u32) -> Self {
+impl IdleTracker {
+    /// `peer_interval_ms` is from the peer's Hello.
+    pub fn new(peer_interval_ms: u32) -> Self {
         Self {
-            peer_speaks_every: Duration::from_millis(peer_speaks_every_ms.into()),
+            peer_interval: Duration::from_millis(peer_interval_ms.into()),
             has_received: Cell::new(true),
-            silent_rounds: Cell::new(0),
+            silent_ticks: Cell::new(0),
         }
     }
 
-    pub fn received(&self) {
+    pub fn record_receive(&self) {
         self.has_received.set(true);
     }
 
-    /// Ends a round. Returns how long nothing has arrived, if that is too long. This counts rounds instead of reading a
-    /// clock, because this process may have been suspended, and must then first read what has arrived meanwhile.
-    fn end_round(&self, round: Duration) -> Option<Duration> {
-        let silent_rounds =
-            if self.has_received.replace(false) { 0 } else { self.silent_rounds.get().saturating_add(1) };
-        self.silent_rounds.set(silent_rounds);
-        let silent_for = round.saturating_mul(silent_rounds);
-        let is_kept = mutants::on(Mutant::KeepSilentConnections);
-        (!is_kept && silent_for >= self.peer_speaks_every.max(round).saturating_mul(ROUNDS_MAX)).then_some(silent_for)
+    /// Ends an interval. Returns how long nothing has arrived, if that is too long. This counts ticks instead of
+    /// reading a clock: a process that was suspended must first read the data that has arrived meanwhile.
+    fn tick(&self, interval: Duration) -> Option<Duration> {
+        let silent_ticks = if self.has_received.replace(false) { 0 } else { self.silent_ticks.get().saturating_add(1) };
+        self.silent_ticks.set(silent_ticks);
+        let silent_for = interval.saturating_mul(silent_ticks);
+        let never_closes = mutants::on(Mutant::KeepSilentConnections);
+        (!never_closes && silent_for >= self.peer_interval.max(interval).saturating_mul(SILENT_INTERVALS_MAX))
+            .then_some(silent_for)
     }
 }
 
 /// Sends keepalive frames on all connections to peers, and closes dead connections.
 pub(in crate::transport) async fn run(peers: Rc<Peers>) {
-    let round = peers.options.speaks_every;
+    let interval = peers.options.keepalive_interval;
     loop {
-        sleep(round).await;
+        sleep(interval).await;
         // While the readers wait for the driver, they receive nothing, so silence says nothing about the peers.
         let is_reading = peers.events.unread_bytes() <= peers.options.unread_bytes_max;
         for connection in peers.connections() {
-            if connection.idle.peer_speaks_every.is_zero() || peers.is_closing() {
+            if connection.idle.peer_interval.is_zero() || peers.is_closing() {
                 continue;
             }
             if !is_reading {
-                connection.idle.received();
+                connection.idle.record_receive();
             }
-            if let Err(reason) = keep_alive(&connection, round, (peers.options.now)().wall_ns) {
+            if let Err(reason) = keep_alive(&connection, interval, (peers.options.now)().wall_ns) {
                 peers.close(&connection, reason.into());
             }
         }
     }
 }
 
-fn keep_alive(connection: &Connection, round: Duration, wall_ns: u64) -> Result<(), String> {
-    if let Some(silent_for) = connection.idle.end_round(round) {
+fn keep_alive(connection: &Connection, interval: Duration, wall_ns: u64) -> Result<(), String> {
+    if let Some(silent_for) = connection.idle.tick(interval) {
         return Err(format!(
             "it is silent: nothing came for {silent_for:?} over a connection that is open; its process hangs, or the \
              network drops data"

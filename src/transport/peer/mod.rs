@@ -9,7 +9,7 @@
 //! | [`batch`] | the frames that the driver sends to one peer in one round of its loop |
 //! | `idle` | keepalive: closes connections on which nothing arrives any more |
 //! | `ended` | whether a peer's process has ended, or only its connection |
-//! | [`traffic`] | figures about each peer's connections |
+//! | [`traffic`] | statistics of each peer's connections |
 
 pub mod addresses;
 pub mod batch;

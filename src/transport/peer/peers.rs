@@ -15,9 +15,9 @@ use super::addresses::{Addresses, Source};
 use super::batch::FrameBatch;
 use super::connection::{Connection, ConnectionEnd};
 use super::ended::PeerStart;
-use super::traffic::{PeerTraffic, Traffic};
+use super::traffic::{PeerTraffic, TrafficCounters};
 use crate::engine::{GroupId, NodeId, Origin};
-use crate::measures::{Limit, Limits};
+use crate::measures::{Limit, LimitCounters};
 use crate::storage::snapshot::SnapshotStore;
 use crate::transport::admin::service::Tools;
 use crate::transport::client::service::ServedClients;
@@ -43,14 +43,14 @@ pub(in crate::transport) struct Peers {
     pub gate: Rc<dyn Gate>,
     pub options: NetworkOptions,
     pub events: Events,
-    pub limits: Limits,
+    pub limits: LimitCounters,
     pub(in crate::transport) services: Services,
     pub tasks: Tasks,
     pub log_limits: LogLimits,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
     /// The number of the last connection.
-    last_number: Cell<u64>,
-    reach: Cell<Reach>,
+    last_connection_number: Cell<u64>,
+    reachability: Cell<Reachability>,
     closing: Cell<bool>,
 }
 
@@ -63,11 +63,11 @@ pub(in crate::transport) struct Services {
 
 /// Whether peers can reach this node by dialling.
 #[derive(Clone, Copy)]
-enum Reach {
+enum Reachability {
     Unknown,
     /// Since this time this node has been connected to peers that it dialled, and no peer has dialled it.
-    OnlyDials(Instant),
-    IsDialled,
+    OutboundOnlySince(Instant),
+    Reachable,
 }
 
 struct Peer {
@@ -77,19 +77,19 @@ struct Peer {
     /// Makes the dialer try immediately.
     dial_now: Rc<Notify>,
     /// Why there is no connection that this node dialled.
-    trouble: Option<String>,
+    dial_error: Option<String>,
     dialled: Option<Rc<Connection>>,
     /// Connections that the peer dialled, oldest first.
     inbound: Vec<Rc<Connection>>,
     /// The last start of the peer that was connected.
     start: Option<PeerStart>,
-    /// That start and its process, if the peer is still connected and its process was found on this machine (rule L3).
-    local: Option<(Origin, LocalProcess)>,
+    /// The peer's current start and its process, while the peer is connected and runs on this machine (rule L3).
+    local_process: Option<(Origin, LocalProcess)>,
     /// The number of the [`Self::route`] that was last reported to the driver.
-    reported: Option<u64>,
+    reported_route: Option<u64>,
     /// How many times the peer became connected.
-    connects: u64,
-    traffic: Rc<Traffic>,
+    connect_count: u64,
+    traffic: Rc<TrafficCounters>,
     batch: FrameBatch,
 }
 
@@ -99,13 +99,13 @@ impl Peer {
             addresses: Addresses::default(),
             dialer: None,
             dial_now: Rc::default(),
-            trouble: None,
+            dial_error: None,
             dialled: None,
             inbound: Vec::new(),
             start: None,
-            local: None,
-            reported: None,
-            connects: 0,
+            local_process: None,
+            reported_route: None,
+            connect_count: 0,
             traffic: Rc::default(),
             batch: FrameBatch::new(frame_bytes_max),
         }
@@ -147,16 +147,16 @@ impl Peers {
             log_limits: LogLimits::default(),
             options,
             events,
-            limits: Limits::default(),
+            limits: LimitCounters::default(),
             peers: RefCell::default(),
-            last_number: Cell::new(0),
-            reach: Cell::new(Reach::Unknown),
+            last_connection_number: Cell::new(0),
+            reachability: Cell::new(Reachability::Unknown),
             closing: Cell::new(false),
         }
     }
 
     /// Logs that data from a peer was dropped, and reports it to the peer.
-    pub fn dropped(&self, peer: NodeId, group: GroupId, reason: &str) {
+    pub fn report_dropped(&self, peer: NodeId, group: GroupId, reason: &str) {
         if !self.may_log((peer, "dropped", group, reason)) {
             return;
         }
@@ -183,10 +183,10 @@ impl Peers {
             }
             // The processes at the other end of these connections have ended.
             replaced.extend(peer.connections().filter(|other| other.hello.boot < boot).cloned());
-            let kept = self.options.inbound_per_peer_max.max(1) - 1;
-            if !dialled && peer.inbound.len() > kept {
-                self.limits.reached(Limit::PeerConnections);
-                replaced.extend(peer.inbound.iter().take(peer.inbound.len() - kept).cloned());
+            let retained_max = self.options.inbound_per_peer_max.max(1) - 1;
+            if !dialled && peer.inbound.len() > retained_max {
+                self.limits.record_refusal(Limit::PeerConnections);
+                replaced.extend(peer.inbound.iter().take(peer.inbound.len() - retained_max).cloned());
             }
             if dialled {
                 replaced.extend(peer.dialled.iter().cloned());
@@ -195,8 +195,8 @@ impl Peers {
         let endpoint = stream.socket().peer_addr().ok().filter(|_| dialled);
         let (socket, session) = stream.into_parts();
         let (read, write) = socket.into_split();
-        let number = self.last_number.get() + 1;
-        self.last_number.set(number);
+        let number = self.last_connection_number.get() + 1;
+        self.last_connection_number.set(number);
         let traffic = {
             let mut peers = self.peers.borrow_mut();
             let peer = peers.entry(id).or_insert_with(|| Peer::new(self.options.frame_bytes_max));
@@ -219,22 +219,22 @@ impl Peers {
             let mut peers = self.peers.borrow_mut();
             let peer = peers.entry(id).or_insert_with(|| Peer::new(self.options.frame_bytes_max));
             let has_ended = PeerStart::observe(&mut peer.start, boot, endpoint);
-            peer.local = local;
+            peer.local_process = local;
             if dialled {
                 peer.dialled = Some(connection);
-                peer.trouble = None;
+                peer.dial_error = None;
             } else {
                 peer.inbound.push(connection);
             }
             (Rc::clone(&peer.dial_now), has_ended)
         };
         if has_ended {
-            self.events.push(NetworkEvent::Ended { peer: id }, 0);
+            self.events.push(NetworkEvent::ProcessEnded { peer: id }, 0);
         }
-        match self.reach.get() {
-            _ if !dialled => self.reach.set(Reach::IsDialled),
-            Reach::Unknown => self.reach.set(Reach::OnlyDials(Instant::now())),
-            Reach::OnlyDials(_) | Reach::IsDialled => {}
+        match self.reachability.get() {
+            _ if !dialled => self.reachability.set(Reachability::Reachable),
+            Reachability::Unknown => self.reachability.set(Reachability::OutboundOnlySince(Instant::now())),
+            Reachability::OutboundOnlySince(_) | Reachability::Reachable => {}
         }
         self.reroute(id, &"".into());
         for other in same_boot {
@@ -261,11 +261,11 @@ impl Peers {
             peer.inbound.retain(|other| other.number != connection.number);
             if peer.dialled.as_ref().is_some_and(|other| other.number == connection.number) {
                 peer.dialled = None;
-                peer.trouble = Some(reason.clone());
+                peer.dial_error = Some(reason.clone());
             }
             let was_dialled = peer.start.as_ref().is_some_and(|start| start.endpoint.is_some());
             if !connection.dialled && was_dialled && peer.route().is_none() {
-                // Dial the peer's last address now: it shows whether the process has ended.
+                // Dial the peer's last address now: a refusal there shows that the process has ended.
                 peer.dial_now.notify_one();
             }
         }
@@ -273,12 +273,12 @@ impl Peers {
     }
 
     /// Handles a refused connection: the operating system at `endpoint` reports that no process listens.
-    pub fn refused_at(&self, id: NodeId, endpoint: SocketAddr) {
+    pub fn handle_connection_refused(&self, id: NodeId, endpoint: SocketAddr) {
         let has_ended = self.peers.borrow_mut().get_mut(&id).is_some_and(|peer| {
             peer.route().is_none() && peer.start.take_if(|start| start.endpoint == Some(endpoint)).is_some()
         });
         if has_ended {
-            self.events.push(NetworkEvent::Ended { peer: id }, 0);
+            self.events.push(NetworkEvent::ProcessEnded { peer: id }, 0);
         }
     }
 
@@ -287,7 +287,7 @@ impl Peers {
     pub fn last_endpoint(&self, id: NodeId) -> Option<(String, SocketAddr)> {
         let peers = self.peers.borrow();
         let peer = peers.get(&id)?;
-        Some((peer.addresses.of(Source::Dialled)?.to_owned(), peer.start.as_ref()?.endpoint?))
+        Some((peer.addresses.by_source(Source::Dialled)?.to_owned(), peer.start.as_ref()?.endpoint?))
     }
 
     /// Reports to the driver if the route to `id` has changed.
@@ -296,26 +296,26 @@ impl Peers {
         let Some(peer) = peers.get_mut(&id) else { return };
         let route = peer.route().map(|route| (route.number, Rc::clone(&route.hello)));
         let mut has_ended = false;
-        let event = match (peer.reported, route) {
+        let event = match (peer.reported_route, route) {
             (reported, Some((connection, _))) if reported == Some(connection) => return,
             (None, None) => None,
             (None, Some((connection, hello))) => {
-                peer.reported = Some(connection);
-                peer.connects += 1;
+                peer.reported_route = Some(connection);
+                peer.connect_count += 1;
                 Some(NetworkEvent::Up { peer: id, hello, connection })
             }
             (Some(reported), Some((connection, _))) => {
-                peer.reported = Some(connection);
+                peer.reported_route = Some(connection);
                 let lost = !peer.connections().any(|other| other.number == reported);
-                Some(NetworkEvent::Routed { peer: id, connection, lost })
+                Some(NetworkEvent::Rerouted { peer: id, connection, lost })
             }
             (Some(_), None) => {
-                peer.reported = None;
+                peer.reported_route = None;
                 peer.batch.clear();
                 let ConnectionEnd { reason, clean } = end.clone();
                 has_ended = clean && peer.start.take().is_some();
-                if let Some((start, process)) = peer.local.take() {
-                    self.report_exit(process, NetworkEvent::Exited { start });
+                if let Some((start, process)) = peer.local_process.take() {
+                    self.report_exit(process, NetworkEvent::ProcessExited { start });
                 }
                 Some(NetworkEvent::Down { peer: id, reason, clean })
             }
@@ -329,23 +329,23 @@ impl Peers {
             self.events.push(event, 0);
         }
         if has_ended {
-            self.events.push(NetworkEvent::Ended { peer: id }, 0);
+            self.events.push(NetworkEvent::ProcessEnded { peer: id }, 0);
         }
     }
 
-    /// Reports `event` if `process` exits soon ([`LocalProcess::exits`]). Called when its connection has ended.
+    /// Reports `event` if `process` exits soon ([`LocalProcess::wait_for_exit`]). Called when its connection has ended.
     pub fn report_exit(&self, process: LocalProcess, event: NetworkEvent) {
         let events = self.events.clone();
         self.tasks.spawn(async move {
-            if process.exits().await {
+            if process.wait_for_exit().await {
                 events.push(event, 0);
             }
         });
     }
 
-    /// Adds something to the batch for `id`. Returns `false` if `id` is not connected or no frame can hold it.
+    /// Appends an item to the batch for `id`. Returns `false` if `id` is not connected or the item is too large.
     pub fn put(&self, id: NodeId, put: impl FnOnce(&mut FrameBatch) -> Result<(), WireError>) -> bool {
-        let full = {
+        let is_full = {
             let mut peers = self.peers.borrow_mut();
             let Some(peer) = peers.get_mut(&id).filter(|peer| peer.route().is_some()) else { return false };
             if let Err(error) = put(&mut peer.batch) {
@@ -356,7 +356,7 @@ impl Peers {
             }
             peer.batch.len() > BATCH_BYTES_MAX
         };
-        if full {
+        if is_full {
             self.flush(id);
         }
         true
@@ -379,7 +379,7 @@ impl Peers {
                 Err(reason) => {
                     peer.batch.clear();
                     if route.unsent_bytes() > self.options.backlog_bytes_max {
-                        self.limits.reached(Limit::PeerBacklogBytes);
+                        self.limits.record_refusal(Limit::PeerBacklogBytes);
                     }
                     Some((route, reason))
                 }
@@ -411,7 +411,7 @@ impl Peers {
         let peer = peers.entry(id).or_insert_with(|| Peer::new(self.options.frame_bytes_max));
         let is_new = change(&mut peer.addresses);
         // While there is a connection, the dialer can stay. It reads the addresses when the connection has ended, and
-        // only if it cannot reach the peer at the same one again (`dialer::dial_again`).
+        // only if it cannot reach the peer at the same one again (`dialer::redial_last_endpoint`).
         if peer.dialer.is_some() && (!is_new || peer.dialled.is_some()) {
             return None;
         }
@@ -420,14 +420,14 @@ impl Peers {
     }
 
     /// Records that this node has reached `id` at this address.
-    pub fn reached(&self, id: NodeId, address: &str) {
+    pub fn record_dialled_address(&self, id: NodeId, address: &str) {
         if let Some(peer) = self.peers.borrow_mut().get_mut(&id) {
             peer.addresses.learn(Source::Dialled, address);
         }
     }
 
     pub fn clear_guesses(&self) {
-        self.peers.borrow_mut().values_mut().for_each(|peer| peer.addresses.guess(Vec::new()));
+        self.peers.borrow_mut().values_mut().for_each(|peer| peer.addresses.set_guesses(Vec::new()));
     }
 
     pub fn set_dialer(&self, id: NodeId, dialer: Option<AbortHandle>) {
@@ -448,7 +448,7 @@ impl Peers {
 
     /// Removes `id` and closes its connections.
     pub fn remove(&self, id: NodeId) {
-        self.services.snapshots.forget(self, id, "the peer was removed");
+        self.services.snapshots.cancel_peer(self, id, "the peer was removed");
         let connections: Vec<_> = {
             let mut peers = self.peers.borrow_mut();
             let Some(peer) = peers.get_mut(&id) else { return };
@@ -463,18 +463,18 @@ impl Peers {
     }
 
     /// The connection to `id` that this node dialled.
-    pub fn dialled(&self, id: NodeId) -> Option<Rc<Connection>> {
+    pub fn outbound_connection(&self, id: NodeId) -> Option<Rc<Connection>> {
         self.peers.borrow().get(&id)?.dialled.clone()
     }
 
-    pub fn set_trouble(&self, id: NodeId, trouble: String) {
+    pub fn set_dial_error(&self, id: NodeId, error: String) {
         if let Some(peer) = self.peers.borrow_mut().get_mut(&id) {
-            peer.trouble = Some(trouble);
+            peer.dial_error = Some(error);
         }
     }
 
-    pub fn trouble(&self, id: NodeId) -> Option<String> {
-        self.peers.borrow().get(&id)?.trouble.clone()
+    pub fn dial_error(&self, id: NodeId) -> Option<String> {
+        self.peers.borrow().get(&id)?.dial_error.clone()
     }
 
     pub fn addresses(&self, id: NodeId) -> Addresses {
@@ -482,43 +482,44 @@ impl Peers {
     }
 
     /// The counters of the traffic to and from `id`. For an unknown peer, returns new counters that are not stored.
-    pub fn traffic(&self, id: NodeId) -> Rc<Traffic> {
+    pub fn traffic(&self, id: NodeId) -> Rc<TrafficCounters> {
         self.peers.borrow().get(&id).map(|peer| Rc::clone(&peer.traffic)).unwrap_or_default()
     }
 
-    /// Figures about the connections to `id`.
-    pub fn figures(&self, id: NodeId) -> PeerTraffic {
+    /// Statistics of the connections to `id`.
+    pub fn traffic_stats(&self, id: NodeId) -> PeerTraffic {
         let peers = self.peers.borrow();
         let Some(peer) = peers.get(&id) else { return PeerTraffic::default() };
         let (sent_bytes, received_bytes) = peer.traffic.bytes();
         let (sending, receiving) = (self.services.snapshots.sending(id), self.services.snapshots.receiving(id));
         let epoch_ns = peer.traffic.epoch_ns();
-        PeerTraffic { connections: peer.connects, sent_bytes, received_bytes, sending, receiving, epoch_ns }
+        PeerTraffic { connections: peer.connect_count, sent_bytes, received_bytes, sending, receiving, epoch_ns }
     }
 
     pub fn certificates_trouble(&self) -> Option<String> {
-        self.options.tls.as_ref()?.trouble((self.options.now)().wall_ns / 1_000_000_000)
+        self.options.tls.as_ref()?.warning((self.options.now)().wall_ns / 1_000_000_000)
     }
 
-    /// Whether this node has long been connected to peers that it dialled, but no peer has dialled it: probably none
-    /// can.
-    pub fn is_out_of_reach(&self) -> bool {
-        matches!(self.reach.get(), Reach::OnlyDials(since) if since.elapsed() >= self.options.out_of_reach_after)
+    /// Whether peers probably cannot dial this node: it made its first outbound connection at least
+    /// [`NetworkOptions::unreachable_after`] ago, and no peer has ever dialled it.
+    pub fn is_unreachable(&self) -> bool {
+        let limit = self.options.unreachable_after;
+        matches!(self.reachability.get(), Reachability::OutboundOnlySince(since) if since.elapsed() >= limit)
     }
 
     /// Asks `id` to dial this node and receive a snapshot over that connection, because this node might be unable to
     /// dial `id`. Returns `false` if `id` is not connected.
     pub fn request_dial(&self, id: NodeId) -> bool {
-        let is_asked = self.put(id, |batch| batch.formation(DIAL_REQUEST));
+        let is_requested = self.put(id, |batch| batch.formation(DIAL_REQUEST));
         self.flush(id);
-        is_asked
+        is_requested
     }
 
-    pub fn connected(&self, id: NodeId) -> bool {
+    pub fn is_connected(&self, id: NodeId) -> bool {
         self.peers.borrow().get(&id).is_some_and(|peer| peer.route().is_some_and(|route| route.is_open()))
     }
 
-    pub fn all_connected(&self) -> Vec<NodeId> {
+    pub fn connected_peers(&self) -> Vec<NodeId> {
         let peers = self.peers.borrow();
         let open = peers.iter().filter(|(_, peer)| peer.route().is_some_and(|route| route.is_open()));
         open.map(|(id, _)| *id).collect()
@@ -532,7 +533,7 @@ impl Peers {
     /// Stops dialling, sends Goodbye on every connection and waits until the peers have closed them.
     pub async fn disconnect(&self) {
         self.closing.set(true);
-        self.services.snapshots.end_all(self);
+        self.services.snapshots.cancel_all(self);
         let ids: Vec<_> = self.peers.borrow().keys().copied().collect();
         for id in ids {
             self.flush(id);

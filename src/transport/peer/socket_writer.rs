@@ -35,7 +35,7 @@ impl SocketWriter {
         SockRef::from(self.write.as_ref()).shutdown(std::net::Shutdown::Both)
     }
 
-    /// Writes what the socket takes of `buffer`, and moves the rest to the backlog.
+    /// Writes as much of `buffer` as the socket accepts, and moves the rest to the backlog.
     ///
     /// # Errors
     /// Why the connection has to be closed.
@@ -68,7 +68,7 @@ impl SocketWriter {
         Ok(())
     }
 
-    /// Writes each backlog, until a write fails.
+    /// Writes the backlog whenever there is one, until a write fails.
     pub async fn run(&self) -> io::Error {
         loop {
             self.has_backlog.notified().await;

@@ -1,24 +1,24 @@
-//! Figures about each peer's connections, for the status: bytes, snapshots on their way, and the peer's clock.
+//! Statistics of each peer's connections, for the status: bytes, snapshot transfers, and the peer's clock.
 
 use std::cell::Cell;
 
 use crate::engine::Now;
 use crate::transport::snapshots::Progress;
 
-/// Bytes on the sockets. All connections of one peer share this.
+/// Counts sent and received bytes, and stores the peer's clock. All connections of one peer share this.
 #[derive(Debug, Default)]
-pub(in crate::transport) struct Traffic {
+pub(in crate::transport) struct TrafficCounters {
     sent: Cell<u64>,
     received: Cell<u64>,
     epoch_ns: Cell<Option<i64>>,
 }
 
-impl Traffic {
-    pub fn send(&self, bytes: usize) {
+impl TrafficCounters {
+    pub fn record_sent(&self, bytes: usize) {
         self.sent.set(self.sent.get() + bytes as u64);
     }
 
-    pub fn receive(&self, bytes: usize) {
+    pub fn record_received(&self, bytes: usize) {
         self.received.set(self.received.get() + bytes as u64);
     }
 
@@ -37,7 +37,7 @@ impl Traffic {
     }
 }
 
-/// Figures about the connections to one peer.
+/// Statistics of the connections to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerTraffic {
     /// How many times the peer became connected.

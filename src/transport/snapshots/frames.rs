@@ -15,7 +15,7 @@ use raft::eraftpb::{Message, MessageType, SnapshotMetadata};
 
 use crate::engine::GroupId;
 use crate::storage::snapshot::SnapshotName;
-use crate::transport::wire::checked::{checked, checksum_ahead, put_checksum};
+use crate::transport::wire::checked::{put_checksum, reserve_checksum, verify_checksum};
 use crate::transport::wire::{
     self, decode_message, frame, put_string, short_frame, Fields, FrameKind, WireError, PROTOCOL_VERSION,
 };
@@ -35,18 +35,18 @@ const BEGIN_WEIGHT_MAX: usize = 2 << 20;
 pub const PIECE_BYTES_MAX: usize = 128 << 10;
 
 /// The length of the checksum and the offset, which precede the file's bytes in a SnapshotData frame.
-pub const PIECE_FRONT_LEN: usize = 12;
+pub const PIECE_HEADER_LEN: usize = 12;
 
 /// The content of a SnapshotBegin frame.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Announced {
+pub struct SnapshotAnnouncement {
     /// The snapshot's Raft message. Its data is the file's name.
     pub message: Message,
     /// The file.
     pub name: SnapshotName,
 }
 
-impl Announced {
+impl SnapshotAnnouncement {
     /// Checks the message for a snapshot of `group`.
     ///
     /// # Errors
@@ -81,9 +81,9 @@ impl Announced {
 /// The message is too large for it.
 pub fn encode_begin(group: GroupId, message: &Message) -> Result<Vec<u8>, WireError> {
     frame(PROTOCOL_VERSION, FrameKind::SnapshotBegin, group, BEGIN_BYTES_MAX, |buffer| {
-        let checked = checksum_ahead(buffer);
+        let start = reserve_checksum(buffer);
         put_string(buffer, &message.encode_to_vec());
-        put_checksum(buffer, checked);
+        put_checksum(buffer, start);
     })
 }
 
@@ -91,16 +91,16 @@ pub fn encode_begin(group: GroupId, message: &Message) -> Result<Vec<u8>, WireEr
 ///
 /// # Errors
 /// It is damaged, or contradicts itself.
-pub fn decode_begin(group: GroupId, body: &[u8]) -> Result<Announced, WireError> {
+pub fn decode_begin(group: GroupId, body: &[u8]) -> Result<SnapshotAnnouncement, WireError> {
     let kind = FrameKind::SnapshotBegin;
     let damaged = |problem: String| WireError::Body { kind, problem };
-    let mut fields = Fields { rest: checked(body).ok_or_else(|| damaged("its checksum is wrong".into()))? };
+    let mut fields = Fields { rest: verify_checksum(body).ok_or_else(|| damaged("its checksum is wrong".into()))? };
     let bytes = fields.string().ok_or_else(|| damaged("its fields do not fit its length".into()))?;
     let weight = wire::weigh_message(bytes).ok_or_else(|| damaged("its message is not Protobuf".into()))?;
     if weight > BEGIN_WEIGHT_MAX {
         return Err(WireError::TooHeavy { limit: BEGIN_WEIGHT_MAX });
     }
-    Announced::new(group, decode_message(kind, bytes)?).map_err(damaged)
+    SnapshotAnnouncement::new(group, decode_message(kind, bytes)?).map_err(damaged)
 }
 
 /// Encodes a whole SnapshotData frame.
@@ -108,12 +108,12 @@ pub fn decode_begin(group: GroupId, body: &[u8]) -> Result<Announced, WireError>
 /// # Errors
 /// There are more than [`PIECE_BYTES_MAX`] bytes.
 pub fn encode_data(group: GroupId, offset: u64, bytes: &[u8]) -> Result<Vec<u8>, WireError> {
-    frame(PROTOCOL_VERSION, FrameKind::SnapshotData, group, PIECE_FRONT_LEN + PIECE_BYTES_MAX, |buffer| {
-        buffer.reserve_exact(PIECE_FRONT_LEN + bytes.len());
-        let checked = checksum_ahead(buffer);
+    frame(PROTOCOL_VERSION, FrameKind::SnapshotData, group, PIECE_HEADER_LEN + PIECE_BYTES_MAX, |buffer| {
+        buffer.reserve_exact(PIECE_HEADER_LEN + bytes.len());
+        let start = reserve_checksum(buffer);
         buffer.extend_from_slice(&offset.to_le_bytes());
         buffer.extend_from_slice(bytes);
-        put_checksum(buffer, checked);
+        put_checksum(buffer, start);
     })
 }
 
@@ -123,7 +123,7 @@ pub fn encode_data(group: GroupId, offset: u64, bytes: &[u8]) -> Result<Vec<u8>,
 /// It is damaged or empty.
 pub fn decode_data(body: &[u8]) -> Result<(u64, &[u8]), WireError> {
     let damaged = |problem: &str| WireError::Body { kind: FrameKind::SnapshotData, problem: problem.into() };
-    let mut fields = Fields { rest: checked(body).ok_or_else(|| damaged("its checksum is wrong"))? };
+    let mut fields = Fields { rest: verify_checksum(body).ok_or_else(|| damaged("its checksum is wrong"))? };
     let offset = fields.u64().ok_or_else(|| damaged("it is shorter than an offset"))?;
     if fields.rest.is_empty() {
         return Err(damaged("it contains no data"));
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
     use crate::transport::wire::{Header, HEADER_LEN, PROTOCOL_VERSION};
 
-    fn announced(name: SnapshotName) -> Message {
+    fn snapshot_message(name: SnapshotName) -> Message {
         let metadata = SnapshotMetadata { index: name.index, term: name.term, ..SnapshotMetadata::default() };
         let snapshot = Snapshot { data: name.encode_to_vec(), metadata: Some(metadata) };
         let msg_type = MessageType::MsgSnapshot as i32;
@@ -188,9 +188,9 @@ mod tests {
             bytes in proptest::collection::vec(any::<u8>(), 1..300),
         ) {
             let name = SnapshotName { group, index: index.max(1), term, bytes: size, checksum };
-            let frame = encode_begin(group, &announced(name)).unwrap();
+            let frame = encode_begin(group, &snapshot_message(name)).unwrap();
             let read = decode_begin(group, body(&frame, FrameKind::SnapshotBegin, group)).unwrap();
-            prop_assert_eq!(read, Announced { message: announced(name), name });
+            prop_assert_eq!(read, SnapshotAnnouncement { message: snapshot_message(name), name });
             let frame = encode_data(group, offset, &bytes).unwrap();
             prop_assert_eq!(decode_data(body(&frame, FrameKind::SnapshotData, group)), Ok((offset, bytes.as_slice())));
             prop_assert_eq!(decode_offset(body(&encode_offset(group, offset), FrameKind::SnapshotOffset, group)), Ok(offset));
@@ -199,7 +199,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_answered_with_a_value_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+        fn decoding_garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
             let _ = decode_begin(1, &bytes);
             let _ = decode_data(&bytes);
             let _ = decode_offset(&bytes);
@@ -212,7 +212,7 @@ mod tests {
 
         #[test]
         fn a_flipped_bit_is_found(at in any::<prop::sample::Index>(), bit in 0..8_u32) {
-            let mut begin = encode_begin(1, &announced(NAME)).unwrap()[HEADER_LEN..].to_vec();
+            let mut begin = encode_begin(1, &snapshot_message(NAME)).unwrap()[HEADER_LEN..].to_vec();
             *at.get_mut(&mut begin) ^= 1 << bit;
             prop_assert!(decode_begin(1, &begin).is_err());
             let mut data = encode_data(1, 7, b"some bytes of the file").unwrap()[HEADER_LEN..].to_vec();
@@ -222,30 +222,30 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_itself_is_refused() {
-        let problem = |group, message| Announced::new(group, message).err().unwrap_or_default();
-        assert_eq!(problem(1, announced(NAME)), "");
-        assert!(problem(2, announced(NAME)).contains("group 2"));
+    fn an_inconsistent_message_is_refused() {
+        let problem = |group, message| SnapshotAnnouncement::new(group, message).err().unwrap_or_default();
+        assert_eq!(problem(1, snapshot_message(NAME)), "");
+        assert!(problem(2, snapshot_message(NAME)).contains("group 2"));
         for name in [SnapshotName { bytes: 0, ..NAME }, SnapshotName { bytes: u64::MAX, ..NAME }] {
-            assert!(problem(1, announced(name)).contains("bytes"));
+            assert!(problem(1, snapshot_message(name)).contains("bytes"));
         }
         let renamed = |name: SnapshotName| {
-            let mut message = announced(NAME);
+            let mut message = snapshot_message(NAME);
             message.snapshot.get_or_insert_default().data = name.encode_to_vec();
             message
         };
         assert!(problem(1, renamed(SnapshotName { index: 71, ..NAME })).contains("index 71"));
         assert!(problem(1, renamed(SnapshotName { term: 4, ..NAME })).contains("term 4"));
-        assert!(problem(1, announced(SnapshotName { index: 0, ..NAME })).contains("index 0"));
-        assert!(problem(1, Message { snapshot: None, ..announced(NAME) }).contains("no snapshot"));
-        assert!(problem(1, Message { msg_type: 3, ..announced(NAME) }).contains("not a MsgSnapshot"));
+        assert!(problem(1, snapshot_message(SnapshotName { index: 0, ..NAME })).contains("index 0"));
+        assert!(problem(1, Message { snapshot: None, ..snapshot_message(NAME) }).contains("no snapshot"));
+        assert!(problem(1, Message { msg_type: 3, ..snapshot_message(NAME) }).contains("not a MsgSnapshot"));
         let entries = vec![raft::eraftpb::Entry::default()];
-        assert!(problem(1, Message { entries, ..announced(NAME) }).contains("not a MsgSnapshot"));
+        assert!(problem(1, Message { entries, ..snapshot_message(NAME) }).contains("not a MsgSnapshot"));
     }
 
     #[test]
-    fn what_no_frame_can_hold_is_not_sent() {
-        let message = Message { context: vec![0; BEGIN_BYTES_MAX], ..announced(NAME) };
+    fn oversized_frames_are_not_encoded() {
+        let message = Message { context: vec![0; BEGIN_BYTES_MAX], ..snapshot_message(NAME) };
         assert!(encode_begin(1, &message).is_err());
         assert!(encode_data(1, 0, &vec![0; PIECE_BYTES_MAX]).is_ok());
         assert!(encode_data(1, 0, &vec![0; PIECE_BYTES_MAX + 1]).is_err());

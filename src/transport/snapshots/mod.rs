@@ -22,7 +22,7 @@
 //! ([`RefusalCode::Malformed`]).
 //!
 //! Files are read and written on tokio's blocking threads, never on the driver's. Each side holds one piece of a file
-//! at a time. The socket provides backpressure, and all transfers of the sender share one [`Rate`].
+//! at a time. The socket provides backpressure, and all transfers of the sender share one [`RateLimiter`].
 
 pub mod frames;
 mod rate;
@@ -39,7 +39,7 @@ use tokio::sync::{mpsc, watch, Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep_until, Instant};
 
-use self::rate::Rate;
+use self::rate::RateLimiter;
 use super::events::NetworkEvent;
 use super::handshake::{Refusal, RefusalCode};
 use super::options::NetworkOptions;
@@ -48,7 +48,7 @@ use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
 #[cfg(doc)]
 use crate::transport::snapshots::frames::DIAL_REQUEST;
-use crate::transport::snapshots::frames::{Announced, PIECE_BYTES_MAX};
+use crate::transport::snapshots::frames::{SnapshotAnnouncement, PIECE_BYTES_MAX};
 use crate::transport::tls::stream::MaybeTlsStream;
 
 /// The rate limit allows at least this many pieces per second: with a low limit the pieces are smaller, so that the
@@ -78,16 +78,16 @@ pub(super) struct SnapshotTransfers {
     pub store: Arc<dyn SnapshotStore>,
     /// The maximum number of a file's bytes in one frame.
     pub piece_bytes: usize,
-    rate: RefCell<Rate>,
-    /// Numbers for connections and transfers, unique in this node.
-    numbers: Cell<u64>,
+    rate: RefCell<RateLimiter>,
+    /// The last number given to a connection or transfer. Numbers are unique in this node.
+    last_number: Cell<u64>,
     outgoing: RefCell<BTreeMap<(NodeId, GroupId), Outgoing>>,
     /// Oldest first.
     incoming: RefCell<Vec<Incoming>>,
     /// Peers that this node is dialling for a reverse connection.
-    dialling: RefCell<BTreeSet<NodeId>>,
+    reverse_dials: RefCell<BTreeSet<NodeId>>,
     /// For each receiver, how many more transfers to it may begin.
-    turns: RefCell<BTreeMap<NodeId, Arc<Semaphore>>>,
+    permits: RefCell<BTreeMap<NodeId, Arc<Semaphore>>>,
     /// A lock for each group. A transfer to this node holds it while its file is open.
     file_locks: RefCell<BTreeMap<GroupId, Arc<Mutex<()>>>>,
 }
@@ -109,40 +109,41 @@ struct Incoming {
     number: u64,
     from: NodeId,
     /// The snapshot's group, and the term in which its sender leads; `None` before SnapshotBegin.
-    begun: Option<(GroupId, u64)>,
+    group_and_term: Option<(GroupId, u64)>,
     progress: Option<Progress>,
     task: AbortHandle,
 }
 
 impl SnapshotTransfers {
     pub fn new(store: Arc<dyn SnapshotStore>, options: &NetworkOptions) -> Self {
-        let paced = usize::try_from(options.snapshot_bytes_per_s / PIECES_PER_S_MIN).unwrap_or(usize::MAX);
+        let piece_bytes_at_rate =
+            usize::try_from(options.snapshot_bytes_per_s / PIECES_PER_S_MIN).unwrap_or(usize::MAX);
         Self {
             store,
-            piece_bytes: options.snapshot_piece_bytes.min(paced).clamp(1, PIECE_BYTES_MAX),
-            rate: RefCell::new(Rate::new(options.snapshot_bytes_per_s)),
-            numbers: Cell::new(0),
+            piece_bytes: options.snapshot_piece_bytes.min(piece_bytes_at_rate).clamp(1, PIECE_BYTES_MAX),
+            rate: RefCell::new(RateLimiter::new(options.snapshot_bytes_per_s)),
+            last_number: Cell::new(0),
             outgoing: RefCell::default(),
             incoming: RefCell::default(),
-            dialling: RefCell::default(),
-            turns: RefCell::default(),
+            reverse_dials: RefCell::default(),
+            permits: RefCell::default(),
             file_locks: RefCell::default(),
         }
     }
 
     /// Waits until another transfer to `to` may begin. The transfer counts until the returned permit is dropped.
-    pub async fn turn(&self, to: NodeId) -> Option<OwnedSemaphorePermit> {
+    pub async fn acquire_permit(&self, to: NodeId) -> Option<OwnedSemaphorePermit> {
         let new = || Arc::new(Semaphore::new(TRANSFERS_PER_PEER));
-        let turns = Arc::clone(self.turns.borrow_mut().entry(to).or_insert_with(new));
-        turns.acquire_owned().await.ok()
+        let permits = Arc::clone(self.permits.borrow_mut().entry(to).or_insert_with(new));
+        permits.acquire_owned().await.ok()
     }
 
     /// Waits until the rate allows `bytes` more.
-    pub async fn may_send(&self, bytes: usize) {
+    pub async fn throttle(&self, bytes: usize) {
         let now = Instant::now();
-        let turn = self.rate.borrow_mut().take(bytes, now);
-        if turn > now {
-            sleep_until(turn).await;
+        let send_at = self.rate.borrow_mut().reserve(bytes, now);
+        if send_at > now {
+            sleep_until(send_at).await;
         }
     }
 
@@ -154,9 +155,9 @@ impl SnapshotTransfers {
         let name = *file.name();
         if let Some(current) = self.outgoing.borrow().get(&(to, group)).filter(|current| current.name == name) {
             current.message.send_if_modified(|current| {
-                let is_other = *current != *message;
+                let has_changed = *current != *message;
                 current.clone_from(message);
-                is_other
+                has_changed
             });
             return;
         }
@@ -164,7 +165,7 @@ impl SnapshotTransfers {
         let number = self.next_number();
         let (sender, messages) = watch::channel(message.clone());
         let (acknowledged, is_connecting) = (Rc::<Cell<u64>>::default(), Rc::<Cell<bool>>::default());
-        let (reverse_streams, dialling) = mpsc::channel(1);
+        let (reverse_streams, reverse_receiver) = mpsc::channel(1);
         let outgoing = Outgoing {
             number,
             name,
@@ -175,22 +176,29 @@ impl SnapshotTransfers {
             task: None,
         };
         self.outgoing.borrow_mut().insert((to, group), outgoing);
-        match Announced::new(group, message.clone()) {
-            _ if peers.is_closing() => self.sent(peers, to, group, number, Err("this node closes".into())),
+        match SnapshotAnnouncement::new(group, message.clone()) {
+            _ if peers.is_closing() => self.report_outcome(peers, to, group, number, Err("this node closes".into())),
             Ok(announced) if announced.name == name => {
-                let task =
-                    sender::run(Rc::clone(peers), number, to, messages, file, (acknowledged, is_connecting), dialling);
+                let task = sender::run(
+                    Rc::clone(peers),
+                    number,
+                    to,
+                    messages,
+                    file,
+                    (acknowledged, is_connecting),
+                    reverse_receiver,
+                );
                 if let Some(outgoing) = self.outgoing.borrow_mut().get_mut(&(to, group)) {
                     outgoing.task = peers.tasks.spawn(task);
                 }
             }
-            Ok(_) => self.sent(peers, to, group, number, Err("its message names another file".into())),
-            Err(problem) => self.sent(peers, to, group, number, Err(problem)),
+            Ok(_) => self.report_outcome(peers, to, group, number, Err("its message names another file".into())),
+            Err(problem) => self.report_outcome(peers, to, group, number, Err(problem)),
         }
     }
 
     /// Reports the outcome of a transfer, unless another one has replaced it.
-    pub fn sent(&self, peers: &Peers, to: NodeId, group: GroupId, number: u64, outcome: Result<(), String>) {
+    pub fn report_outcome(&self, peers: &Peers, to: NodeId, group: GroupId, number: u64, outcome: Result<(), String>) {
         let mut outgoing = self.outgoing.borrow_mut();
         let SnapshotName { index, bytes, .. } = match outgoing.get(&(to, group)) {
             Some(current) if current.number == number => current.name,
@@ -243,12 +251,12 @@ impl SnapshotTransfers {
 
     /// Whether this node should dial `peer` for a reverse connection: `false` if it is already doing so.
     pub fn begin_reverse_dial(&self, peer: NodeId) -> bool {
-        self.dialling.borrow_mut().insert(peer)
+        self.reverse_dials.borrow_mut().insert(peer)
     }
 
     /// Records that this node has stopped dialling `peer` for a reverse connection.
     pub fn end_reverse_dial(&self, peer: NodeId) {
-        self.dialling.borrow_mut().remove(&peer);
+        self.reverse_dials.borrow_mut().remove(&peer);
     }
 
     /// Adds a connection on which `from` wants to send a snapshot. If there are too many, the oldest is closed.
@@ -258,7 +266,7 @@ impl SnapshotTransfers {
             let Some(oldest) = incoming.iter().position(|other| other.from == from) else { break };
             incoming.remove(oldest).task.abort();
         }
-        incoming.push(Incoming { number, from, begun: None, progress: None, task });
+        incoming.push(Incoming { number, from, group_and_term: None, progress: None, task });
     }
 
     /// Starts to receive a snapshot of `group` from the leader of `term` on this connection. This ends other transfers
@@ -266,7 +274,7 @@ impl SnapshotTransfers {
     /// Returns a lock to take before the file is opened: an ended transfer may still be writing its last piece.
     pub fn begin(&self, number: u64, from: NodeId, group: GroupId, term: u64) -> Result<Arc<Mutex<()>>, Refusal> {
         let mut incoming = self.incoming.borrow_mut();
-        let of_group = |other: &Incoming| other.begun.filter(|(of, _)| *of == group).map(|(_, term)| term);
+        let of_group = |other: &Incoming| other.group_and_term.filter(|(of, _)| *of == group).map(|(_, term)| term);
         if let Some((other, other_term)) = incoming.iter().find_map(|other| Some((other, of_group(other)?))) {
             if other.from != from && other_term >= term {
                 let reason = format!("node {}, which leads in term {other_term}, is sending one already", other.from);
@@ -275,7 +283,7 @@ impl SnapshotTransfers {
         }
         abort(&mut incoming, |other| of_group(other).is_some());
         if let Some(this) = incoming.iter_mut().find(|other| other.number == number) {
-            this.begun = Some((group, term));
+            this.group_and_term = Some((group, term));
         }
         Ok(Arc::clone(self.file_locks.borrow_mut().entry(group).or_default()))
     }
@@ -283,11 +291,11 @@ impl SnapshotTransfers {
     /// Records that a connection no longer receives a snapshot. It may still send a refusal.
     pub fn stop_receiving(&self, number: u64) {
         if let Some(this) = self.incoming.borrow_mut().iter_mut().find(|other| other.number == number) {
-            this.begun = None;
+            this.group_and_term = None;
         }
     }
 
-    pub fn progressed(&self, number: u64, progress: Progress) {
+    pub fn record_progress(&self, number: u64, progress: Progress) {
         if let Some(incoming) = self.incoming.borrow_mut().iter_mut().find(|other| other.number == number) {
             incoming.progress = Some(progress);
         }
@@ -303,26 +311,26 @@ impl SnapshotTransfers {
         self.incoming.borrow().iter().rev().filter(|other| other.from == from).find_map(|other| other.progress)
     }
 
-    pub fn left(&self, number: u64) {
+    pub fn remove_incoming(&self, number: u64) {
         self.incoming.borrow_mut().retain(|other| other.number != number);
     }
 
     /// Cancels all transfers from and to `peer`.
-    pub fn forget(&self, peers: &Peers, peer: NodeId, reason: &str) {
-        self.end(peers, |other| other == peer, reason);
+    pub fn cancel_peer(&self, peers: &Peers, peer: NodeId, reason: &str) {
+        self.cancel_matching(peers, |other| other == peer, reason);
     }
 
     /// Cancels all transfers, because this node closes.
-    pub fn end_all(&self, peers: &Peers) {
-        self.end(peers, |_| true, "this node closes");
+    pub fn cancel_all(&self, peers: &Peers) {
+        self.cancel_matching(peers, |_| true, "this node closes");
     }
 
     pub fn next_number(&self) -> u64 {
-        self.numbers.set(self.numbers.get() + 1);
-        self.numbers.get()
+        self.last_number.set(self.last_number.get() + 1);
+        self.last_number.get()
     }
 
-    fn end(&self, peers: &Peers, is_affected: impl Fn(NodeId) -> bool, reason: &str) {
+    fn cancel_matching(&self, peers: &Peers, is_affected: impl Fn(NodeId) -> bool, reason: &str) {
         let outgoing: Vec<_> = self.outgoing.borrow().keys().copied().filter(|(to, _)| is_affected(*to)).collect();
         for (to, group) in outgoing {
             self.cancel(peers, to, group, reason);
@@ -331,8 +339,8 @@ impl SnapshotTransfers {
     }
 }
 
-/// Ends the transfers to this node that `is_over` selects.
-fn abort(incoming: &mut Vec<Incoming>, is_over: impl Fn(&Incoming) -> bool) {
-    incoming.iter().filter(|other| is_over(other)).for_each(|other| other.task.abort());
-    incoming.retain(|other| !is_over(other));
+/// Ends the transfers to this node that `should_abort` selects.
+fn abort(incoming: &mut Vec<Incoming>, should_abort: impl Fn(&Incoming) -> bool) {
+    incoming.iter().filter(|other| should_abort(other)).for_each(|other| other.task.abort());
+    incoming.retain(|other| !should_abort(other));
 }

@@ -19,28 +19,28 @@ use crate::transport::handshake::{decode_refusal, Refusal, RefusalCode, Role};
 use crate::transport::peer::dialer;
 use crate::transport::peer::peers::Peers;
 use crate::transport::snapshots::frames::{
-    decode_begin, decode_data, encode_done, encode_offset, encode_wait, Announced, BEGIN_BYTES_MAX, PIECE_BYTES_MAX,
-    PIECE_FRONT_LEN,
+    decode_begin, decode_data, encode_done, encode_offset, encode_wait, SnapshotAnnouncement, BEGIN_BYTES_MAX,
+    PIECE_BYTES_MAX, PIECE_HEADER_LEN,
 };
 use crate::transport::snapshots::Progress;
 use crate::transport::tls::stream::{send, MaybeTlsStream};
 use crate::transport::wire::frames::{read_frame, FrameError};
 use crate::transport::wire::{size_of_message, FrameKind, Header, WireError, HEADER_LEN};
 
-/// Dials `sender`, which has a snapshot for this node and may not be able to dial it.
+/// Dials `sender`, which has a snapshot for this node and might be unable to dial this node.
 pub(in crate::transport) fn dial_sender(peers: &Rc<Peers>, sender: NodeId) {
     if peers.is_closing() || !peers.services.snapshots.begin_reverse_dial(sender) {
         return;
     }
-    let here = Rc::clone(peers);
+    let task_peers = Rc::clone(peers);
     peers.tasks.spawn(async move {
-        let reached = dialer::reach(&here, sender, Role::Snapshot).await;
-        here.services.snapshots.end_reverse_dial(sender);
+        let reached = dialer::connect_to_peer(&task_peers, sender, Role::Snapshot).await;
+        task_peers.services.snapshots.end_reverse_dial(sender);
         match reached {
-            Ok((_, handshake, stream)) => receive(&here, handshake, stream, true),
+            Ok((_, handshake, stream)) => receive(&task_peers, handshake, stream, true),
             Err(failures) => {
-                let (node, peer) = (here.me, sender);
-                if here.may_log((peer, "snapshot call", failures.to_string())) {
+                let (node, peer) = (task_peers.me, sender);
+                if task_peers.may_log((peer, "snapshot call", failures.to_string())) {
                     tracing::info!(
                         node,
                         peer,
@@ -64,7 +64,7 @@ fn receive(peers: &Rc<Peers>, handshake: Handshake, stream: MaybeTlsStream, is_r
     let (number, from) = (peers.services.snapshots.next_number(), handshake.hello.from);
     let (shared_peers, version, body) = (Rc::clone(peers), handshake.version, Vec::new());
     let receiver = Receiver { peers: shared_peers, number, from, version, is_reverse, stream, body };
-    // The new task does not run before this one yields, so it is in the list before it ends.
+    // The new task cannot run until the current task yields, so it is in the list before it can end.
     if let Some(task) = peers.tasks.spawn(receiver.run()) {
         peers.services.snapshots.admit(from, number, task, peers.options.inbound_per_peer_max);
     }
@@ -98,13 +98,13 @@ impl From<StorageError> for TransferEnd {
 
 /// A file that is being received, and its lock. If the transfer is cancelled while a piece is being written, both are
 /// released after that write.
-struct Open {
+struct OpenFile {
     receiver: Box<dyn SnapshotReceiver>,
     _lock: OwnedMutexGuard<()>,
 }
 
 /// The purpose of the connection, from its first frame.
-enum Opening {
+enum Purpose {
     /// The peer sends a snapshot of this group.
     Begin(GroupId),
     /// The peer has dialled to receive a snapshot.
@@ -126,16 +126,16 @@ struct Receiver {
 impl Receiver {
     async fn run(mut self) {
         let (node, peer) = (self.peers.me, self.from);
-        let ended = match self.open().await {
-            Ok(Opening::Begin(group)) => self.receive(group).await,
-            Ok(Opening::Reverse) => return self.hand_over().await,
+        let ended = match self.read_purpose().await {
+            Ok(Purpose::Begin(group)) => self.receive(group).await,
+            Ok(Purpose::Reverse) => return self.hand_over().await,
             Err(TransferEnd::Broken(reason)) if self.is_reverse => {
                 tracing::debug!(
                     node,
                     peer,
                     "dialled node {peer} for its snapshot, but it ended the connection: {reason}"
                 );
-                return self.peers.services.snapshots.left(self.number);
+                return self.peers.services.snapshots.remove_incoming(self.number);
             }
             Err(end) => Err(end),
         };
@@ -154,17 +154,17 @@ impl Receiver {
                 send_refusal(&mut self.stream, &refusal).await;
             }
         }
-        self.peers.services.snapshots.left(self.number);
+        self.peers.services.snapshots.remove_incoming(self.number);
     }
 
-    async fn open(&mut self) -> Result<Opening, TransferEnd> {
+    async fn read_purpose(&mut self) -> Result<Purpose, TransferEnd> {
         if self.is_reverse {
             self.write(&encode_wait(0)).await?;
         }
-        let header = self.next(BEGIN_BYTES_MAX).await?;
+        let header = self.next_frame(BEGIN_BYTES_MAX).await?;
         match header.kind {
-            FrameKind::SnapshotBegin => Ok(Opening::Begin(header.group)),
-            FrameKind::SnapshotWait if !self.is_reverse => Ok(Opening::Reverse),
+            FrameKind::SnapshotBegin => Ok(Purpose::Begin(header.group)),
+            FrameKind::SnapshotWait if !self.is_reverse => Ok(Purpose::Reverse),
             FrameKind::Refuse if self.is_reverse => Err(TransferEnd::Broken(decode_refusal(&self.body)?.reason)),
             other => Err(WireError::Unexpected(other).into()),
         }
@@ -177,22 +177,23 @@ impl Receiver {
             let reason = format!("node {} has no snapshot for node {from} any more", peers.me);
             send_refusal(&mut stream, &Refusal::new(RefusalCode::Snapshot, reason)).await;
         }
-        peers.services.snapshots.left(number);
+        peers.services.snapshots.remove_incoming(number);
     }
 
     async fn receive(&mut self, group: GroupId) -> Result<(), TransferEnd> {
-        let Announced { message, name } = decode_begin(group, &self.body)?;
+        let SnapshotAnnouncement { message, name } = decode_begin(group, &self.body)?;
         self.check(&message, &name)?;
         let lock = self.peers.services.snapshots.begin(self.number, self.from, group, message.term)?;
-        let lock = self.while_waiting(group, lock.lock_owned()).await?;
+        let lock = self.with_keepalive(group, lock.lock_owned()).await?;
         let store = Arc::clone(&self.peers.services.snapshots.store);
         // If an earlier transfer has received the whole file, this checks it and makes it durable (rule D1).
-        let open = self.on_disk(group, move || store.receive(&name).map(|receiver| Open { receiver, _lock: lock }));
+        let open =
+            self.run_blocking(group, move || store.receive(&name).map(|receiver| OpenFile { receiver, _lock: lock }));
         let open = open.await??;
         let file = self.receive_file(&name, open).await?;
         let weight = size_of_message(&message).weight;
-        let room = Rc::clone(&self.peers);
-        self.while_waiting(group, room.events.room(room.options.unread_bytes_max)).await?;
+        let peers = Rc::clone(&self.peers);
+        self.with_keepalive(group, peers.events.wait_for_capacity(peers.options.unread_bytes_max)).await?;
         let (node, peer, index, bytes) = (self.peers.me, self.from, name.index, name.bytes);
         tracing::info!(node, peer, group, index, bytes, "received the snapshot of index {index} from node {peer}");
         self.peers
@@ -217,36 +218,41 @@ impl Receiver {
     async fn receive_file(
         &mut self,
         name: &SnapshotName,
-        mut open: Open,
+        mut open: OpenFile,
     ) -> Result<Arc<dyn SnapshotFile>, TransferEnd> {
         let (group, bytes) = (name.group, name.bytes);
         loop {
             let offset = open.receiver.offset();
             let progress = Progress { index: name.index, done_bytes: offset, total_bytes: bytes };
-            self.peers.services.snapshots.progressed(self.number, progress);
+            self.peers.services.snapshots.record_progress(self.number, progress);
             self.write(&encode_offset(group, offset)).await?;
             if offset >= bytes {
                 break;
             }
-            self.read(FrameKind::SnapshotData, group, PIECE_FRONT_LEN + PIECE_BYTES_MAX).await?;
+            self.expect_frame(FrameKind::SnapshotData, group, PIECE_HEADER_LEN + PIECE_BYTES_MAX).await?;
             let body = std::mem::take(&mut self.body);
-            let taken = self.on_disk(group, move || {
-                let taken = take_piece(&mut *open.receiver, bytes, &body);
-                (open, body, taken)
+            let written = self.run_blocking(group, move || {
+                let written = write_piece(&mut *open.receiver, bytes, &body);
+                (open, body, written)
             });
-            let taken = taken.await?;
-            (open, self.body) = (taken.0, taken.1);
-            taken.2?;
+            let written = written.await?;
+            (open, self.body) = (written.0, written.1);
+            written.2?;
         }
-        let finished = self.on_disk(group, move || {
-            let Open { receiver, _lock } = open;
+        let finished = self.run_blocking(group, move || {
+            let OpenFile { receiver, _lock } = open;
             receiver.finish()
         });
         Ok(finished.await??)
     }
 
-    async fn read(&mut self, kind: FrameKind, group: GroupId, body_bytes_max: usize) -> Result<(), TransferEnd> {
-        let header = self.next(body_bytes_max).await?;
+    async fn expect_frame(
+        &mut self,
+        kind: FrameKind,
+        group: GroupId,
+        body_bytes_max: usize,
+    ) -> Result<(), TransferEnd> {
+        let header = self.next_frame(body_bytes_max).await?;
         match (header.kind, header.group) == (kind, group) {
             true => Ok(()),
             false => Err(WireError::Unexpected(header.kind).into()),
@@ -254,42 +260,43 @@ impl Receiver {
     }
 
     /// Reads a whole frame within the silence timeout.
-    async fn next(&mut self, body_bytes_max: usize) -> Result<Header, TransferEnd> {
-        let silence = self.peers.options.silence_timeout;
-        let header = timeout(silence, read_frame(&mut self.stream, self.version, body_bytes_max, &mut self.body)).await;
+    async fn next_frame(&mut self, body_bytes_max: usize) -> Result<Header, TransferEnd> {
+        let silence_timeout = self.peers.options.silence_timeout;
+        let header =
+            timeout(silence_timeout, read_frame(&mut self.stream, self.version, body_bytes_max, &mut self.body)).await;
         let header = match header {
             Ok(Ok(header)) => header,
             Ok(Err(FrameError::Wire(error))) => return Err(error.into()),
             Ok(Err(error)) => return Err(TransferEnd::Broken(error.to_string())),
-            Err(_) => return Err(TransferEnd::Broken(format!("no whole frame came for {silence:?}"))),
+            Err(_) => return Err(TransferEnd::Broken(format!("no whole frame came for {silence_timeout:?}"))),
         };
-        self.peers.traffic(self.from).receive(HEADER_LEN + header.body_len);
+        self.peers.traffic(self.from).record_received(HEADER_LEN + header.body_len);
         Ok(header)
     }
 
     async fn write(&mut self, frame: &[u8]) -> Result<(), TransferEnd> {
-        let silence = self.peers.options.silence_timeout;
-        let written = timeout(silence, send(&mut self.stream, frame)).await;
+        let silence_timeout = self.peers.options.silence_timeout;
+        let written = timeout(silence_timeout, send(&mut self.stream, frame)).await;
         match written {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(TransferEnd::Broken(format!("writing to it failed: {error}"))),
-            Err(_) => Err(TransferEnd::Broken(format!("it did not read answers for {silence:?}"))),
+            Err(_) => Err(TransferEnd::Broken(format!("it did not read answers for {silence_timeout:?}"))),
         }
     }
 
     /// Runs blocking `work` on another thread.
-    async fn on_disk<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &mut self,
         group: GroupId,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, TransferEnd> {
         let peers = Rc::clone(&self.peers);
-        let done = self.while_waiting(group, peers.tasks.blocking(work)).await?;
+        let done = self.with_keepalive(group, peers.tasks.blocking(work)).await?;
         done.ok_or_else(|| Refusal::new(RefusalCode::Snapshot, "storing it failed unexpectedly").into())
     }
 
     /// Waits for `work`, and sends SnapshotWait frames meanwhile.
-    async fn while_waiting<T>(&mut self, group: GroupId, work: impl Future<Output = T>) -> Result<T, TransferEnd> {
+    async fn with_keepalive<T>(&mut self, group: GroupId, work: impl Future<Output = T>) -> Result<T, TransferEnd> {
         let mut work = pin!(work);
         loop {
             match timeout(self.peers.options.silence_timeout / 4, &mut work).await {
@@ -300,7 +307,7 @@ impl Receiver {
     }
 }
 
-fn take_piece(receiver: &mut dyn SnapshotReceiver, file_bytes: u64, body: &[u8]) -> Result<(), TransferEnd> {
+fn write_piece(receiver: &mut dyn SnapshotReceiver, file_bytes: u64, body: &[u8]) -> Result<(), TransferEnd> {
     let damaged = |problem: String| WireError::Body { kind: FrameKind::SnapshotData, problem };
     let (offset, piece) = decode_data(body)?;
     let expected = receiver.offset();

@@ -15,10 +15,10 @@ use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotFile;
 use crate::transport::common::sockets::configure_for_files;
 use crate::transport::handshake::{decode_refusal, RefusalCode, Role};
-use crate::transport::peer::dialer::{self, Pause};
+use crate::transport::peer::dialer::{self, Backoff};
 use crate::transport::peer::peers::Peers;
-use crate::transport::peer::traffic::Traffic;
-use crate::transport::snapshots::frames::{decode_offset, encode_begin, encode_data, PIECE_FRONT_LEN};
+use crate::transport::peer::traffic::TrafficCounters;
+use crate::transport::snapshots::frames::{decode_offset, encode_begin, encode_data, PIECE_HEADER_LEN};
 use crate::transport::snapshots::VersionedStream;
 use crate::transport::tls::stream::{send, MaybeTlsStream};
 use crate::transport::wire::frames::read_frame;
@@ -35,7 +35,7 @@ pub(in crate::transport) async fn run(
     mut reverse_streams: mpsc::Receiver<VersionedStream>,
 ) {
     let group = file.name().group;
-    let _turn = if group == FIRST_GROUP { None } else { peers.services.snapshots.turn(to).await };
+    let _permit = if group == FIRST_GROUP { None } else { peers.services.snapshots.acquire_permit(to).await };
     let sender = Sender {
         to,
         group,
@@ -44,27 +44,27 @@ pub(in crate::transport) async fn run(
         acknowledged,
         is_connecting,
         traffic: peers.traffic(to),
-        progressed: Cell::new(Instant::now()),
-        trouble: RefCell::new("nothing was answered".into()),
-        cannot_dial: Cell::new(false),
+        progressed_at: Cell::new(Instant::now()),
+        last_error: RefCell::new("nothing was answered".into()),
+        last_dial_failed: Cell::new(false),
         peers,
     };
     let outcome = tokio::select! {
         biased;
-        outcome = sender.keep_trying(&mut reverse_streams) => outcome,
-        reason = sender.no_progress() => Err(reason),
+        outcome = sender.send_with_retries(&mut reverse_streams) => outcome,
+        reason = sender.progress_timeout() => Err(reason),
     };
-    sender.peers.services.snapshots.sent(&sender.peers, to, group, number, outcome);
+    sender.peers.services.snapshots.report_outcome(&sender.peers, to, group, number, outcome);
 }
 
 /// Why a connection has not completed the transfer.
 enum Failure {
     /// Another connection can continue.
-    Broken(String),
+    Retryable(String),
     /// The engine has a new Raft message for the same file: the transfer continues with it.
-    Renewed,
+    NewMessage,
     /// Another connection would fail as well.
-    Final(String),
+    Permanent(String),
     /// The receiver does not need or cannot store the snapshot, for example because its disk is full. An immediate
     /// retry would probably fail, too.
     NotStored(String),
@@ -72,7 +72,7 @@ enum Failure {
 
 impl From<WireError> for Failure {
     fn from(error: WireError) -> Self {
-        Self::Broken(error.to_string())
+        Self::Retryable(error.to_string())
     }
 }
 
@@ -93,30 +93,30 @@ struct Sender {
     acknowledged: Rc<Cell<u64>>,
     /// Whether the sender waits for a connection.
     is_connecting: Rc<Cell<bool>>,
-    traffic: Rc<Traffic>,
+    traffic: Rc<TrafficCounters>,
     /// When `acknowledged` last grew, or the receiver last sent SnapshotWait.
-    progressed: Cell<Instant>,
+    progressed_at: Cell<Instant>,
     /// Why the last connection broke.
-    trouble: RefCell<String>,
+    last_error: RefCell<String>,
     /// Whether the last attempt to dial the receiver failed.
-    cannot_dial: Cell<bool>,
+    last_dial_failed: Cell<bool>,
 }
 
 impl Sender {
-    async fn keep_trying(&self, reverse_streams: &mut mpsc::Receiver<VersionedStream>) -> Result<(), String> {
-        let mut pause = Pause::new(self.peers.options.redial_min, self.peers.options.redial_max);
+    async fn send_with_retries(&self, reverse_streams: &mut mpsc::Receiver<VersionedStream>) -> Result<(), String> {
+        let mut backoff = Backoff::new(self.peers.options.redial_min, self.peers.options.redial_max);
         loop {
-            let before = self.progressed.get();
+            let before = self.progressed_at.get();
             match self.attempt(reverse_streams).await {
                 Ok(()) => return Ok(()),
-                Err(Failure::Final(reason)) => return Err(reason),
+                Err(Failure::Permanent(reason)) => return Err(reason),
                 Err(Failure::NotStored(reason)) => {
                     // Pauses first, because the engine sends the snapshot again as soon as it knows the outcome.
                     sleep(self.peers.options.redial_max).await;
                     return Err(reason);
                 }
-                Err(Failure::Renewed) => {}
-                Err(Failure::Broken(reason)) => {
+                Err(Failure::NewMessage) => {}
+                Err(Failure::Retryable(reason)) => {
                     let (node, peer, group) = (self.peers.me, self.to, self.group);
                     if self.peers.may_log((peer, group, "snapshot broke", &reason)) {
                         tracing::info!(
@@ -126,22 +126,22 @@ impl Sender {
                             "sending a snapshot to node {peer} broke off, still trying: {reason}"
                         );
                     }
-                    self.trouble.replace(reason);
-                    if self.progressed.get() > before {
-                        pause.reset();
+                    self.last_error.replace(reason);
+                    if self.progressed_at.get() > before {
+                        backoff.reset();
                     }
-                    sleep(pause.next()).await;
+                    sleep(backoff.next()).await;
                 }
             }
         }
     }
 
-    async fn no_progress(&self) -> String {
+    async fn progress_timeout(&self) -> String {
         let limit = self.peers.options.snapshot_progress_timeout;
-        // If the end cannot be represented, there is no timeout.
-        while let Some(end) = self.progressed.get().checked_add(limit) {
+        // If the deadline overflows `Instant`, there is no timeout.
+        while let Some(end) = self.progressed_at.get().checked_add(limit) {
             if Instant::now() >= end {
-                return format!("no progress for {limit:?}: {}", self.trouble.borrow());
+                return format!("no progress for {limit:?}: {}", self.last_error.borrow());
             }
             sleep_until(end).await;
         }
@@ -151,24 +151,24 @@ impl Sender {
     /// Connects to the receiver. If this node may not be able to dial it, also asks the receiver to dial.
     async fn connect(&self, reverse_streams: &mut mpsc::Receiver<VersionedStream>) -> Result<VersionedStream, Failure> {
         let (peers, to) = (&self.peers, self.to);
-        let may_fail = self.cannot_dial.get() || peers.dialled(to).is_none();
-        let is_asked = may_fail && !mutants::on(Mutant::NeverAskToDialBack) && peers.request_dial(to);
-        if !is_asked && peers.addresses(to).first().is_none() {
-            return Err(Failure::Final(format!("no address of node {to} is known")));
+        let may_fail = self.last_dial_failed.get() || peers.outbound_connection(to).is_none();
+        let is_dial_requested = may_fail && !mutants::on(Mutant::NeverAskToDialBack) && peers.request_dial(to);
+        if !is_dial_requested && peers.addresses(to).first().is_none() {
+            return Err(Failure::Permanent(format!("no address of node {to} is known")));
         }
         let dial = async {
-            let failures = match dialer::reach(peers, to, Role::Snapshot).await {
+            let failures = match dialer::connect_to_peer(peers, to, Role::Snapshot).await {
                 Ok((_, handshake, stream)) => return Ok((handshake.version, stream)),
                 Err(failures) => failures,
             };
-            self.cannot_dial.set(true);
-            if is_asked && !failures.is_by_peer() {
+            self.last_dial_failed.set(true);
+            if is_dial_requested && !failures.is_by_peer() {
                 // The receiver may still be dialling this node.
                 sleep(peers.options.handshake_timeout).await;
             }
             Err(match failures.is_refusal() {
-                true => Failure::Final(failures.to_string()),
-                false => Failure::Broken(failures.to_string()),
+                true => Failure::Permanent(failures.to_string()),
+                false => Failure::Retryable(failures.to_string()),
             })
         };
         self.is_connecting.set(true);
@@ -186,30 +186,30 @@ impl Sender {
         let peers = &self.peers;
         let (version, stream) = self.connect(reverse_streams).await?;
         configure_for_files(stream.socket(), peers.options.silence_timeout)
-            .map_err(|error| Failure::Broken(error.to_string()))?;
+            .map_err(|error| Failure::Retryable(error.to_string()))?;
         let mut messages = self.messages.clone();
         let begin = encode_begin(self.group, &messages.borrow_and_update());
-        let begin = begin.map_err(|error| Failure::Final(error.to_string()))?;
+        let begin = begin.map_err(|error| Failure::Permanent(error.to_string()))?;
         let (read, mut write) = split(stream);
-        let mut answers = Answers { sender: self, read, version, body: Vec::new() };
+        let mut answers = AnswerReader { sender: self, read, version, body: Vec::new() };
         let transfer = async {
             self.write(&mut write, &begin).await?;
-            let offset = answers.first().await?;
+            let offset = answers.first_offset().await?;
             tokio::select! {
                 biased;
                 ended = answers.until_done(offset) => ended,
-                failure = self.pump(&mut write, offset) => Err(failure),
+                failure = self.send_pieces(&mut write, offset) => Err(failure),
             }
         };
         tokio::select! {
             biased;
-            Ok(()) = messages.changed() => Err(Failure::Renewed),
+            Ok(()) = messages.changed() => Err(Failure::NewMessage),
             ended = transfer => ended,
         }
     }
 
     /// Sends the file from `offset` on. Returns only on failure.
-    async fn pump(&self, write: &mut WriteHalf<MaybeTlsStream>, mut offset: u64) -> Failure {
+    async fn send_pieces(&self, write: &mut WriteHalf<MaybeTlsStream>, mut offset: u64) -> Failure {
         let (bytes, group) = (self.file.name().bytes, self.group);
         while offset < bytes {
             let length =
@@ -224,11 +224,11 @@ impl Sender {
             });
             let frame = match piece.await {
                 Some(Ok(frame)) => frame,
-                Some(Err(reason)) => return Failure::Final(reason),
-                None => return Failure::Final("reading its file failed unexpectedly".into()),
+                Some(Err(reason)) => return Failure::Permanent(reason),
+                None => return Failure::Permanent("reading its file failed unexpectedly".into()),
             };
-            let length = frame.len().saturating_sub(HEADER_LEN + PIECE_FRONT_LEN);
-            self.peers.services.snapshots.may_send(length).await;
+            let length = frame.len().saturating_sub(HEADER_LEN + PIECE_HEADER_LEN);
+            self.peers.services.snapshots.throttle(length).await;
             if let Err(failure) = self.write(write, &frame).await {
                 return failure;
             }
@@ -238,28 +238,28 @@ impl Sender {
     }
 
     async fn write(&self, write: &mut WriteHalf<MaybeTlsStream>, frame: &[u8]) -> Result<(), Failure> {
-        self.traffic.send(frame.len());
-        send(write, frame).await.map_err(|error| Failure::Broken(format!("writing to it failed: {error}")))
+        self.traffic.record_sent(frame.len());
+        send(write, frame).await.map_err(|error| Failure::Retryable(format!("writing to it failed: {error}")))
     }
 
     fn acknowledge(&self, offset: u64) {
         if offset > self.acknowledged.get() {
             self.acknowledged.set(offset);
-            self.progressed.set(Instant::now());
+            self.progressed_at.set(Instant::now());
         }
     }
 }
 
-struct Answers<'a> {
+struct AnswerReader<'a> {
     sender: &'a Sender,
     read: ReadHalf<MaybeTlsStream>,
     version: u8,
     body: Vec<u8>,
 }
 
-impl Answers<'_> {
+impl AnswerReader<'_> {
     /// The receiver's first offset.
-    async fn first(&mut self) -> Result<u64, Failure> {
+    async fn first_offset(&mut self) -> Result<u64, Failure> {
         loop {
             match self.next().await? {
                 ReceiverAnswer::Offset(offset) => return Ok(offset),
@@ -275,7 +275,7 @@ impl Answers<'_> {
             match self.next().await? {
                 ReceiverAnswer::Offset(offset) if offset >= last => last = offset,
                 ReceiverAnswer::Offset(offset) => {
-                    return Err(Failure::Broken(format!("the receiver had {last} bytes and has {offset} now")));
+                    return Err(Failure::Retryable(format!("the receiver had {last} bytes and has {offset} now")));
                 }
                 ReceiverAnswer::Wait => {}
                 ReceiverAnswer::Done => return Ok(()),
@@ -285,34 +285,36 @@ impl Answers<'_> {
 
     async fn next(&mut self) -> Result<ReceiverAnswer, Failure> {
         let Sender { peers, to, group, file, .. } = self.sender;
-        let silence = peers.options.silence_timeout;
-        let header = timeout(silence, read_frame(&mut self.read, self.version, HANDSHAKE_BYTES_MAX, &mut self.body));
-        let header = header.await.map_err(|_| Failure::Broken(format!("node {to} said nothing for {silence:?}")))?;
-        let header = header.map_err(|error| Failure::Broken(error.to_string()))?;
+        let silence_timeout = peers.options.silence_timeout;
+        let header =
+            timeout(silence_timeout, read_frame(&mut self.read, self.version, HANDSHAKE_BYTES_MAX, &mut self.body));
+        let header =
+            header.await.map_err(|_| Failure::Retryable(format!("node {to} said nothing for {silence_timeout:?}")))?;
+        let header = header.map_err(|error| Failure::Retryable(error.to_string()))?;
         if header.kind == FrameKind::Refuse {
             let refusal = decode_refusal(&self.body)?;
             let reason = format!("node {to} refused it: {refusal}");
             return Err(match refusal.code {
                 // Data that was damaged on its way may arrive intact next time.
-                RefusalCode::Malformed => Failure::Broken(reason),
+                RefusalCode::Malformed => Failure::Retryable(reason),
                 RefusalCode::Snapshot => Failure::NotStored(reason),
-                _ => Failure::Final(reason),
+                _ => Failure::Permanent(reason),
             });
         }
         if header.group != *group {
-            return Err(Failure::Broken(format!("node {to} answered for group {}", header.group)));
+            return Err(Failure::Retryable(format!("node {to} answered for group {}", header.group)));
         }
         match header.kind {
             FrameKind::SnapshotOffset => {
                 let (offset, bytes) = (decode_offset(&self.body)?, file.name().bytes);
                 if offset > bytes {
-                    return Err(Failure::Broken(format!("node {to} has {offset} bytes of {bytes}")));
+                    return Err(Failure::Retryable(format!("node {to} has {offset} bytes of {bytes}")));
                 }
                 self.sender.acknowledge(offset);
                 Ok(ReceiverAnswer::Offset(offset))
             }
             FrameKind::SnapshotWait => {
-                self.sender.progressed.set(Instant::now());
+                self.sender.progressed_at.set(Instant::now());
                 Ok(ReceiverAnswer::Wait)
             }
             FrameKind::SnapshotDone => Ok(ReceiverAnswer::Done),

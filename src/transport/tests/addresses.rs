@@ -4,7 +4,7 @@ use super::*;
 
 /// These addresses, in the order in which they are tried.
 fn addresses(all: &[&str]) -> Addresses {
-    let sources = [Source::Listed, Source::Logged, Source::Reported, Source::Remembered];
+    let sources = [Source::Configured, Source::RaftLog, Source::Reported, Source::Persisted];
     let mut known = Addresses::default();
     all.iter().zip(sources).rev().for_each(|(address, source)| {
         known.learn(source, address);
@@ -15,36 +15,37 @@ fn addresses(all: &[&str]) -> Addresses {
 #[test]
 fn a_peer_is_found_at_any_of_its_addresses_whatever_is_at_the_others() {
     run(async {
-        let (mut one, mut two, other) = (Start::new(1).node(), Start::new(2).node(), Start::new(3).node());
-        // This one accepts connections, but never answers.
+        let (mut one, mut two, other) =
+            (NodeConfig::new(1).node(), NodeConfig::new(2).node(), NodeConfig::new(3).node());
+        // This listener accepts connections, but never answers.
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let silent = silent.local_addr().map(|address| (address.to_string(), silent)).unwrap();
         let own = one.address();
         one.network.set_peer(2, addresses(&[&silent.0, &own, &other.address(), &two.address()]));
-        let began = Instant::now();
+        let started_at = Instant::now();
         one.up(2).await;
         two.up(1).await;
-        assert!(began.elapsed() < NetworkOptions::default().handshake_timeout, "the silent one was waited for");
-        assert_eq!(one.network.dialled_at(2), Some(two.address()));
+        assert!(started_at.elapsed() < NetworkOptions::default().handshake_timeout, "the silent one was waited for");
+        assert_eq!(one.network.last_dialled_address(2), Some(two.address()));
         assert_eq!(one.network.address_of(2), Some(two.address()), "it is tried there first from now on");
     });
 }
 
 #[test]
-fn a_peer_that_is_nowhere_is_in_trouble_with_all_that_was_tried() {
+fn the_error_of_an_unreachable_peer_lists_every_address_tried() {
     run(async {
-        let (mut one, other) = (Start::new(1).node(), Start::new(3).node());
-        let nowhere = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        one.network.set_peer(2, addresses(&[&nowhere, &other.address()]));
-        soon("trouble", async {
-            while one.network.trouble(2).is_none() {
+        let (mut one, other) = (NodeConfig::new(1).node(), NodeConfig::new(3).node());
+        let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        one.network.set_peer(2, addresses(&[&closed_port, &other.address()]));
+        with_deadline("trouble", async {
+            while one.network.dial_error(2).is_none() {
                 tokio::task::yield_now().await;
             }
         })
         .await;
-        let trouble = one.network.trouble(2).unwrap();
-        for part in [format!("connecting to {nowhere} failed"), format!("at {}, ", other.address())] {
-            assert!(trouble.contains(&part), "{trouble}");
+        let dial_error = one.network.dial_error(2).unwrap();
+        for part in [format!("connecting to {closed_port} failed"), format!("at {}, ", other.address())] {
+            assert!(dial_error.contains(&part), "{dial_error}");
         }
         one.events.take(&mut one.batch);
         let is_refusal = |event: &NetworkEvent| matches!(event, NetworkEvent::Refused { .. });
@@ -53,42 +54,42 @@ fn a_peer_that_is_nowhere_is_in_trouble_with_all_that_was_tried() {
 }
 
 #[test]
-fn a_new_address_is_tried_at_once_and_what_was_known_stays() {
+fn a_new_address_is_tried_at_once_and_known_addresses_are_kept() {
     run(async {
-        let mut one = Start::new(1);
+        let mut one = NodeConfig::new(1);
         (one.options.redial_min, one.options.redial_max) = (DEADLINE * 10, DEADLINE * 10);
-        let (mut one, two) = (one.node(), Start::new(2).node());
-        let nowhere = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        one.network.set_peer(2, &nowhere);
-        soon("trouble", async {
-            while one.network.trouble(2).is_none() {
+        let (mut one, two) = (one.node(), NodeConfig::new(2).node());
+        let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        one.network.set_peer(2, &closed_port);
+        with_deadline("trouble", async {
+            while one.network.dial_error(2).is_none() {
                 tokio::task::yield_now().await;
             }
         })
         .await;
         one.network.learn_address(2, Source::Reported, &two.address());
         one.up(2).await;
-        one.network.learn_address(2, Source::Itself, &nowhere);
-        assert_eq!(one.network.address_of(2), Some(nowhere));
-        assert_eq!(one.network.dialled_at(2), Some(two.address()));
+        one.network.learn_address(2, Source::Advertised, &closed_port);
+        assert_eq!(one.network.address_of(2), Some(closed_port));
+        assert_eq!(one.network.last_dialled_address(2), Some(two.address()));
     });
 }
 
 #[test]
 fn a_refusal_is_not_hidden_by_another_ip_address_of_the_name() {
-    struct Fixed(Vec<SocketAddr>);
+    struct FixedResolver(Vec<SocketAddr>);
 
-    impl Resolve for Fixed {
+    impl Resolve for FixedResolver {
         fn resolve<'a>(&'a self, _: &'a str) -> Lookup<'a> {
             Box::pin(std::future::ready(Ok(self.0.clone())))
         }
     }
 
     run(async {
-        let (mut one, two) = (Start::new(1), Start::new(2).node());
+        let (mut one, two) = (NodeConfig::new(1), NodeConfig::new(2).node());
         two.gate.refused.borrow_mut().push(1);
-        let nowhere = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        one.options.resolver = Rc::new(Fixed(vec![two.network.local_address(), nowhere]));
+        let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        one.options.resolver = Rc::new(FixedResolver(vec![two.network.local_address(), closed_port]));
         let mut one = one.node();
         one.network.set_peer(2, "two.example:7400");
         assert!(one.refused_by_them().await.contains("node 1 is not a member"));

@@ -9,15 +9,15 @@ use crate::engine::group_table::{Group, GroupTable};
 use crate::engine::membership::Membership;
 use crate::engine::snapshot::Meta;
 use crate::engine::GroupId;
-use crate::storage::snapshot::backup::{self, Missing};
-use crate::storage::snapshot::{Form, Head, MemoryFolder, SnapshotFile, Store};
+use crate::storage::snapshot::backup::{self, MissingGroups};
+use crate::storage::snapshot::{FolderStore, Head, MemoryFolder, SnapshotFile, SnapshotForm};
 use crate::transport::admin::client::ToolCall;
 use crate::transport::admin::download::{DownloadError, Downloaded, Scope};
 use crate::transport::admin::messages::{
-    AdminAsk, Answer, GroupFile, GroupPiece, Member, MemberList, Problem, ProblemKind, Response,
+    AdminOperation, Answer, GroupFile, GroupPiece, Member, MemberList, Problem, ProblemKind, Response,
 };
 
-/// The snapshot of a group, whose file is longer than one piece for group 9.
+/// The snapshot of `group`. The file of group 9 is longer than one piece.
 fn snapshot(group: GroupId) -> Arc<dyn SnapshotFile> {
     let mut groups = GroupTable::default();
     if group == 1 {
@@ -26,26 +26,26 @@ fn snapshot(group: GroupId) -> Arc<dyn SnapshotFile> {
             groups.create(id, group, 0, &[1, 2].into());
         }
     }
-    let membership = Membership::founded(&[1, 2], &std::collections::BTreeMap::new());
+    let membership = Membership::from_founders(&[1, 2], &std::collections::BTreeMap::new());
     let conf_state = raft::eraftpb::ConfState { voters: vec![1, 2], ..Default::default() };
     let meta = Meta { conf_state, membership, groups, ..Meta::default() }.encode();
-    let head = Head { group, index: 50 + group, term: 2, form: Form::Bytes, meta };
-    let mut writer = Store::new(MemoryFolder::default()).create(&head).unwrap();
+    let head = Head { group, index: 50 + group, term: 2, form: SnapshotForm::Bytes, meta };
+    let mut writer = FolderStore::new(MemoryFolder::default()).create(&head).unwrap();
     writer.write_chunk(&vec![7; if group == 9 { 300 << 10 } else { 5 }]).unwrap();
     writer.finish().unwrap()
 }
 
 /// A node's default answer to a request.
-fn usual(ask: &AdminAsk, members: &[String]) -> Answer {
+fn default_answer(ask: &AdminOperation, members: &[String]) -> Answer {
     let piece = |group, offset| snapshot(group).read_at(offset, 100 << 10).unwrap();
     match ask {
-        AdminAsk::Backup(_) => Answer::Backup(*snapshot(1).name()),
-        AdminAsk::Piece(offset) => Answer::Piece(piece(1, *offset)),
-        AdminAsk::GroupBackup(it) => {
+        AdminOperation::Backup(_) => Answer::Backup(*snapshot(1).name()),
+        AdminOperation::Piece(offset) => Answer::Piece(piece(1, *offset)),
+        AdminOperation::GroupBackup(it) => {
             Answer::GroupFile(GroupFile { name: *snapshot(it.group).name(), piece: piece(it.group, 0) })
         }
-        AdminAsk::GroupPiece(GroupPiece { group, offset }) => Answer::Piece(piece(*group, *offset)),
-        AdminAsk::Members(()) => {
+        AdminOperation::GroupPiece(GroupPiece { group, offset }) => Answer::Piece(piece(*group, *offset)),
+        AdminOperation::Members(()) => {
             let member = |address: &String| Member { address: address.clone(), connected: true, ..Member::default() };
             Answer::Members(MemberList { members: members.iter().map(member).collect(), ..MemberList::default() })
         }
@@ -57,43 +57,43 @@ fn refused(kind: ProblemKind, reason: &str) -> Option<Answer> {
     Some(Answer::Problem(Problem::new(kind, reason)))
 }
 
-/// Downloads a backup from the first of two nodes of a cluster. `special` gets a node's id and a request, and can
-/// replace the default answer.
+/// Downloads a backup from the first of two nodes of a cluster. `override_answer` gets a node's id and a request, and
+/// can replace the default answer.
 async fn download(
     file: &Path,
     scope: Scope,
-    special: impl Fn(NodeId, &AdminAsk) -> Option<Answer>,
+    override_answer: impl Fn(NodeId, &AdminOperation) -> Option<Answer>,
 ) -> Result<Downloaded, DownloadError> {
-    download_until(file, scope, Arc::default(), special).await
+    download_until(file, scope, Arc::default(), override_answer).await
 }
 
-/// The same, until `is_given_up` is set.
+/// Like [`download`], but the download is cancelled when `is_cancelled` is set.
 async fn download_until(
     file: &Path,
     scope: Scope,
-    is_given_up: Arc<AtomicBool>,
-    special: impl Fn(NodeId, &AdminAsk) -> Option<Answer>,
+    is_cancelled: Arc<AtomicBool>,
+    override_answer: impl Fn(NodeId, &AdminOperation) -> Option<Answer>,
 ) -> Result<Downloaded, DownloadError> {
-    let (mut one, mut two) = (Start::new(1).node(), Start::new(2).node());
+    let (mut one, mut two) = (NodeConfig::new(1).node(), NodeConfig::new(2).node());
     let members = [two.address()];
     let call = ToolCall {
         address: one.address(),
         cluster: "test".into(),
-        ask: AdminAsk::Backup(scope == Scope::Stale),
+        ask: AdminOperation::Backup(scope == Scope::Stale),
         timeout: DEADLINE,
         tls: None,
     };
     let file = file.to_path_buf();
-    let downloading = thread::spawn(move || call.download(&file, scope, &is_given_up));
+    let downloading = thread::spawn(move || call.download(&file, scope, &is_cancelled));
     let mut downloaded = Box::pin(tokio::task::spawn_blocking(move || downloading.join().unwrap()));
     loop {
         let (node, (connection, request)) = tokio::select! {
             done = &mut downloaded => return done.unwrap(),
-            asked = one.asked() => (&one, asked),
-            asked = two.asked() => (&two, asked),
+            asked = one.next_tool_request() => (&one, asked),
+            asked = two.next_tool_request() => (&two, asked),
         };
         let ask = request.ask.unwrap();
-        let answer = special(node.id, &ask).unwrap_or_else(|| usual(&ask, &members));
+        let answer = override_answer(node.id, &ask).unwrap_or_else(|| default_answer(&ask, &members));
         node.network.answer(connection, &Response { number: request.number, answer: Some(answer) });
     }
 }
@@ -101,36 +101,40 @@ async fn download_until(
 #[test]
 fn a_group_that_the_node_has_no_copy_of_comes_from_another_member() {
     run(async {
-        let home = tempfile::tempdir().unwrap();
-        let file = home.path().join("backup");
-        let lacks_south = |node: NodeId, ask: &AdminAsk| match ask {
-            AdminAsk::GroupBackup(it) if it.group == 8 && node == 1 => refused(ProblemKind::Refused, "it is elsewhere"),
-            AdminAsk::GroupBackup(it) if it.group != 8 && node == 2 => panic!("group {} is saved already", it.group),
-            AdminAsk::GroupBackup(it) if it.group == 7 => Some(Answer::GroupRemoved(())),
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("backup");
+        let lacks_south = |node: NodeId, ask: &AdminOperation| match ask {
+            AdminOperation::GroupBackup(it) if it.group == 8 && node == 1 => {
+                refused(ProblemKind::Refused, "it is elsewhere")
+            }
+            AdminOperation::GroupBackup(it) if it.group != 8 && node == 2 => {
+                panic!("group {} is saved already", it.group)
+            }
+            AdminOperation::GroupBackup(it) if it.group == 7 => Some(Answer::GroupRemoved(())),
             _ => None,
         };
         let done = download(&file, Scope::All, lacks_south).await.unwrap();
         assert_eq!((done.index, done.groups, done.groups_without_copy), (51, 2, vec![]));
         let opened = backup::open(&file).unwrap();
         assert_eq!(opened.groups().collect::<Vec<_>>(), [9, 8]);
-        assert_eq!(opened.missing, Missing { removed: vec![7], without_copy: vec![] });
+        assert_eq!(opened.missing, MissingGroups { removed: vec![7], without_copy: vec![] });
     });
 }
 
 #[test]
-fn nodes_that_cannot_save_groups_leave_them_out_only_if_that_is_wanted() {
+fn only_a_stale_backup_omits_groups_that_no_node_can_save() {
     run(async {
-        let home = tempfile::tempdir().unwrap();
-        let file = home.path().join("backup");
-        let is_old = |_: NodeId, ask: &AdminAsk| match ask {
-            AdminAsk::GroupBackup(_) => {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("backup");
+        let is_old = |_: NodeId, ask: &AdminOperation| match ask {
+            AdminOperation::GroupBackup(_) => {
                 refused(ProblemKind::Unsupported, "node 1 does not know this request: upgrade it")
             }
             _ => None,
         };
         let error = download(&file, Scope::All, is_old).await.unwrap_err().to_string();
         assert!(error.starts_with("shops \"north\" cannot be saved: node 1 does not know this"), "{error}");
-        assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 0, "nothing is left of it");
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0, "nothing is left of it");
         let done = download(&file, Scope::Stale, is_old).await.unwrap();
         let names = ["north", "south", "west"].map(|name| ("shops".to_owned(), name.to_owned()));
         assert_eq!((done.groups, done.groups_without_copy), (0, names.to_vec()));
@@ -139,16 +143,16 @@ fn nodes_that_cannot_save_groups_leave_them_out_only_if_that_is_wanted() {
 }
 
 #[test]
-fn a_stale_backup_that_is_given_up_does_not_replace_the_last_one() {
+fn a_cancelled_stale_backup_does_not_replace_the_last_one() {
     run(async {
-        let home = tempfile::tempdir().unwrap();
-        let (file, is_given_up) = (home.path().join("backup"), Arc::new(AtomicBool::new(false)));
+        let directory = tempfile::tempdir().unwrap();
+        let (file, is_cancelled) = (directory.path().join("backup"), Arc::new(AtomicBool::new(false)));
         download(&file, Scope::All, |_, _| None).await.unwrap();
-        let gives_up = |node: NodeId, ask: &AdminAsk| {
-            is_given_up.store(node == 2, Ordering::Relaxed);
-            refused(ProblemKind::Refused, "it is elsewhere").filter(|_| matches!(ask, AdminAsk::GroupBackup(_)))
+        let cancels = |node: NodeId, ask: &AdminOperation| {
+            is_cancelled.store(node == 2, Ordering::Relaxed);
+            refused(ProblemKind::Refused, "it is elsewhere").filter(|_| matches!(ask, AdminOperation::GroupBackup(_)))
         };
-        let error = download_until(&file, Scope::Stale, is_given_up.clone(), gives_up).await.unwrap_err();
+        let error = download_until(&file, Scope::Stale, is_cancelled.clone(), cancels).await.unwrap_err();
         assert!(error.to_string().contains("given up"), "{error}");
         assert_eq!(backup::open(&file).unwrap().groups().count(), 3);
     });
@@ -157,11 +161,11 @@ fn a_stale_backup_that_is_given_up_does_not_replace_the_last_one() {
 #[test]
 fn a_single_group_is_downloaded_without_the_others() {
     run(async {
-        let home = tempfile::tempdir().unwrap();
-        let file = home.path().join("backup");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("backup");
         let group = |name: &str| Scope::Group("shops".to_owned(), name.to_owned());
-        let has_one = |_: NodeId, ask: &AdminAsk| match ask {
-            AdminAsk::GroupBackup(it) if it.group != 8 => panic!("group {} is not wanted", it.group),
+        let has_one = |_: NodeId, ask: &AdminOperation| match ask {
+            AdminOperation::GroupBackup(it) if it.group != 8 => panic!("group {} is not wanted", it.group),
             _ => None,
         };
         let done = download(&file, group("south"), has_one).await.unwrap();
@@ -169,8 +173,8 @@ fn a_single_group_is_downloaded_without_the_others() {
         assert_eq!(backup::open(&file).unwrap().groups().collect::<Vec<_>>(), [8]);
         let error = download(&file, group("east"), has_one).await.unwrap_err().to_string();
         assert!(error.contains("no group \"east\" of \"shops\""), "{error}");
-        let is_unused = |_: NodeId, ask: &AdminAsk| match ask {
-            AdminAsk::GroupBackup(_) => refused(ProblemKind::Refused, "no program uses it"),
+        let is_unused = |_: NodeId, ask: &AdminOperation| match ask {
+            AdminOperation::GroupBackup(_) => refused(ProblemKind::Refused, "no program uses it"),
             _ => None,
         };
         let error = download(&file, group("south"), is_unused).await.unwrap_err().to_string();
@@ -181,13 +185,13 @@ fn a_single_group_is_downloaded_without_the_others() {
 #[test]
 fn a_group_that_takes_too_long_ends_the_backup() {
     run(async {
-        let home = tempfile::tempdir().unwrap();
-        let is_stuck = |node: NodeId, ask: &AdminAsk| match ask {
-            AdminAsk::GroupBackup(_) if node == 1 => refused(ProblemKind::TimedOut, "it has no leader"),
-            AdminAsk::Members(()) => panic!("each member would take as long"),
+        let directory = tempfile::tempdir().unwrap();
+        let is_stuck = |node: NodeId, ask: &AdminOperation| match ask {
+            AdminOperation::GroupBackup(_) if node == 1 => refused(ProblemKind::TimedOut, "it has no leader"),
+            AdminOperation::Members(()) => panic!("each member would take as long"),
             _ => None,
         };
-        let error = download(&home.path().join("backup"), Scope::All, is_stuck).await.unwrap_err().to_string();
+        let error = download(&directory.path().join("backup"), Scope::All, is_stuck).await.unwrap_err().to_string();
         assert!(error.contains("it has no leader"), "{error}");
     });
 }

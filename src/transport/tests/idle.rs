@@ -12,13 +12,13 @@ use tokio::task::spawn_local;
 use super::*;
 use crate::engine::Now;
 
-const DATE: u64 = 1_800_000_000;
-const SPEAKS_EVERY: Duration = Duration::from_millis(50);
+const WALL_NS: u64 = 1_800_000_000;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(50);
 
-fn start(id: NodeId) -> Start {
-    let mut start = Start::new(id);
-    start.options.speaks_every = SPEAKS_EVERY;
-    start.options.now = || Now { boottime_ns: 1, wall_ns: DATE };
+fn start(id: NodeId) -> NodeConfig {
+    let mut start = NodeConfig::new(id);
+    start.options.keepalive_interval = KEEPALIVE_INTERVAL;
+    start.options.now = || Now { boottime_ns: 1, wall_ns: WALL_NS };
     start
 }
 
@@ -27,7 +27,7 @@ fn start(id: NodeId) -> Start {
 struct Tunnel(Rc<RefCell<Vec<watch::Sender<bool>>>>);
 
 impl Tunnel {
-    async fn before(&self, target: SocketAddr) -> SocketAddr {
+    async fn in_front_of(&self, target: SocketAddr) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         let this = self.clone();
@@ -45,7 +45,7 @@ impl Tunnel {
         at
     }
 
-    fn kill_all(&self) {
+    fn stall_all(&self) {
         self.0.borrow().iter().for_each(|is_dead| _ = is_dead.send(true));
     }
 }
@@ -70,17 +70,17 @@ async fn forward(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unp
 fn connections_that_carry_nothing_any_more_are_replaced() {
     run(async {
         let (mut one, mut two, tunnel) = (start(1).node(), start(2).node(), Tunnel::default());
-        one.network.set_peer(2, &tunnel.before(two.network.local_address()).await.to_string());
-        two.network.set_peer(1, &tunnel.before(one.network.local_address()).await.to_string());
+        one.network.set_peer(2, &tunnel.in_front_of(two.network.local_address()).await.to_string());
+        two.network.set_peer(1, &tunnel.in_front_of(one.network.local_address()).await.to_string());
         one.up(2).await;
         two.up(1).await;
         one.send_now(2, 1);
         two.raft(1, 1).await;
-        tunnel.kill_all();
+        tunnel.stall_all();
         // Both sides of both connections detect this independently.
         for (node, peer) in [(&mut one, 2), (&mut two, 1)] {
             let route = node.until("another connection", |event| match event {
-                NetworkEvent::Routed { lost: true, .. } => Some("another one took over"),
+                NetworkEvent::Rerouted { lost: true, .. } => Some("another one took over"),
                 NetworkEvent::Down { reason, .. } if reason.contains("silent") => Some("all were dead"),
                 _ => None,
             });
@@ -89,14 +89,16 @@ fn connections_that_carry_nothing_any_more_are_replaced() {
             }
         }
         // A message may still be sent on a connection that the other side has closed.
-        soon("messages to arrive again", async {
+        with_deadline("messages to arrive again", async {
             for index in 2.. {
                 one.send(2, index, 10);
                 two.send(1, index, 10);
                 one.network.flush();
                 two.network.flush();
                 let both = async { tokio::join!(one.next(), two.next()) };
-                if let Ok((NetworkEvent::Raft { .. }, NetworkEvent::Raft { .. })) = timeout(SPEAKS_EVERY, both).await {
+                if let Ok((NetworkEvent::Raft { .. }, NetworkEvent::Raft { .. })) =
+                    timeout(KEEPALIVE_INTERVAL, both).await
+                {
                     return;
                 }
             }
@@ -106,24 +108,27 @@ fn connections_that_carry_nothing_any_more_are_replaced() {
 }
 
 #[test]
-fn a_peer_that_stands_still_is_silent_and_one_of_an_older_build_may_be() {
+fn a_silent_peer_is_disconnected_unless_its_build_sends_no_keepalive() {
     run(async {
         let mut node = start(1).node();
-        let (mut older, ..) = ByHand::handshake(&node, 2, 1).await;
+        let (mut older, ..) = RawConnection::handshake(&node, 2, 1).await;
         node.up(2).await;
-        let speaks_every_ms = SPEAKS_EVERY.as_millis() as u32;
-        let (mut stands_still, _, welcome) =
-            ByHand::handshake_with(&node, Hello { speaks_every_ms, ..hello(3, 1, 1) }).await;
-        assert_eq!(decode_offer(FrameKind::Welcome, &welcome).unwrap().hello.speaks_every_ms, speaks_every_ms);
+        let keepalive_interval_ms = KEEPALIVE_INTERVAL.as_millis() as u32;
+        let (mut silent_peer, _, welcome) =
+            RawConnection::handshake_with(&node, Hello { keepalive_interval_ms, ..hello(3, 1, 1) }).await;
+        assert_eq!(
+            decode_offer(FrameKind::Welcome, &welcome).unwrap().hello.keepalive_interval_ms,
+            keepalive_interval_ms
+        );
         node.up(3).await;
-        // It does not answer, but receives keepalive frames.
-        assert_eq!(stands_still.read_frame(PROTOCOL_VERSION).await, (FrameKind::Alive, DATE.to_le_bytes().to_vec()));
+        // The silent peer does not answer, but receives keepalive frames.
+        assert_eq!(silent_peer.read_frame(PROTOCOL_VERSION).await, (FrameKind::Alive, WALL_NS.to_le_bytes().to_vec()));
         let reason = node.down(3).await;
         assert!(reason.starts_with("it is silent"), "{reason}");
-        assert!(!node.network.connected(3));
-        stands_still.ended().await;
+        assert!(!node.network.is_connected(3));
+        silent_peer.ended().await;
         // An older build does not know this kind of frame, and would close the connection.
-        assert!(node.network.connected(2));
+        assert!(node.network.is_connected(2));
         node.send_now(2, 7);
         assert_eq!(older.read_frame(PROTOCOL_VERSION).await.0, FrameKind::Raft);
     });
@@ -133,17 +138,17 @@ fn a_peer_that_stands_still_is_silent_and_one_of_an_older_build_may_be() {
 fn peers_that_send_no_messages_stay_connected() {
     run(async {
         let (mut one, mut two) = pair(start(1), start(2)).await;
-        // Meanwhile a third node, which is silent, is disconnected after that many rounds.
-        let speaks_every_ms = SPEAKS_EVERY.as_millis() as u32;
-        let _third = ByHand::handshake_with(&one, Hello { speaks_every_ms, ..hello(3, 1, 1) }).await;
+        // A third node stays silent. Its disconnection shows that the keepalive timeout has passed.
+        let keepalive_interval_ms = KEEPALIVE_INTERVAL.as_millis() as u32;
+        let _third = RawConnection::handshake_with(&one, Hello { keepalive_interval_ms, ..hello(3, 1, 1) }).await;
         one.until("the third one's end", |event| match event {
             NetworkEvent::Down { peer: 3, .. } => Some(()),
             NetworkEvent::Down { peer, reason, .. } => panic!("{peer}: {reason}"),
-            NetworkEvent::Routed { lost: true, .. } => panic!("a connection was lost"),
+            NetworkEvent::Rerouted { lost: true, .. } => panic!("a connection was lost"),
             _ => None,
         })
         .await;
-        assert_eq!(one.network.traffic(2).epoch_ns, Some(DATE as i64 - 1), "it has sent its date");
+        assert_eq!(one.network.traffic(2).epoch_ns, Some(WALL_NS as i64 - 1), "it has sent its date");
         one.send_now(2, 1);
         assert_eq!(two.raft(1, 1).await[0].index, 1);
     });

@@ -43,13 +43,13 @@ fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let local = tokio::task::LocalSet::new();
     let outcome = catch_unwind(AssertUnwindSafe(|| local.block_on(&runtime, test)));
-    // A test that has failed may have left a disk that hangs.
+    // After a failure, a write to the test store may still be blocked, so do not wait for the blocking threads.
     drop(local);
     runtime.shutdown_background();
     outcome.unwrap_or_else(|panic| resume_unwind(panic));
 }
 
-async fn soon<T>(what: &str, work: impl Future<Output = T>) -> T {
+async fn with_deadline<T>(what: &str, work: impl Future<Output = T>) -> T {
     timeout(DEADLINE, work).await.unwrap_or_else(|_| panic!("waited too long for {what}"))
 }
 
@@ -63,18 +63,18 @@ fn hello(from: NodeId, to: NodeId, boot: u64) -> Hello {
         identity: u128::from(from) + 1000,
         boot,
         nonce: from * 100 + boot,
-        earlier: vec![8, 9],
+        earlier_nonces: vec![8, 9],
         role: Role::Peer,
         advertise: format!("node-{from}:1"),
         formation: vec![1, 2, 3],
-        held: DurableState { term: 4, vote: 5, last_index: 6 },
+        durable_state: DurableState { term: 4, vote: 5, last_index: 6 },
         ..Hello::default()
     }
 }
 
 /// Like [`hello`], with the keepalive interval that the network adds.
 fn expected_hello(from: NodeId, to: NodeId, boot: u64) -> Hello {
-    Hello { speaks_every_ms: NetworkOptions::default().speaks_every_ms(), ..hello(from, to, boot) }
+    Hello { keepalive_interval_ms: NetworkOptions::default().keepalive_interval_ms(), ..hello(from, to, boot) }
 }
 
 struct TestGate {
@@ -83,9 +83,9 @@ struct TestGate {
     cluster: String,
     /// Ids that are refused.
     refused: RefCell<Vec<NodeId>>,
-    /// Why every snapshot is refused.
-    unwanted: RefCell<Option<Refusal>>,
-    asked: Cell<u32>,
+    /// If set, every snapshot is refused with this refusal.
+    snapshot_refusal: RefCell<Option<Refusal>>,
+    admit_calls: Cell<u32>,
 }
 
 impl Gate for TestGate {
@@ -94,7 +94,7 @@ impl Gate for TestGate {
     }
 
     fn admit(&self, hello: &Hello) -> Result<(), Refusal> {
-        self.asked.set(self.asked.get() + 1);
+        self.admit_calls.set(self.admit_calls.get() + 1);
         if hello.cluster != self.cluster {
             let reason = format!("node {} belongs to cluster {:?}, not {:?}", hello.from, hello.cluster, self.cluster);
             return Err(Refusal::new(RefusalCode::Cluster, reason));
@@ -105,12 +105,12 @@ impl Gate for TestGate {
         Ok(())
     }
 
-    fn admit_admin(&self, hello: &Hello, _is_local: bool) -> Result<(), Refusal> {
+    fn admit_non_node(&self, hello: &Hello, _is_local: bool) -> Result<(), Refusal> {
         self.admit(hello)
     }
 
     fn admit_snapshot(&self, _from: NodeId, _name: &SnapshotName) -> Result<(), Refusal> {
-        self.unwanted.borrow().clone().map_or(Ok(()), Err)
+        self.snapshot_refusal.borrow().clone().map_or(Ok(()), Err)
     }
 }
 
@@ -126,7 +126,7 @@ struct Node {
 }
 
 #[derive(Clone)]
-struct Start {
+struct NodeConfig {
     id: NodeId,
     boot: u64,
     at: SocketAddr,
@@ -134,7 +134,7 @@ struct Start {
     options: NetworkOptions,
 }
 
-impl Start {
+impl NodeConfig {
     fn new(id: NodeId) -> Self {
         let options = NetworkOptions {
             redial_min: Duration::from_millis(5),
@@ -156,13 +156,13 @@ impl Start {
             boot: self.boot,
             cluster: self.cluster.to_owned(),
             refused: RefCell::default(),
-            unwanted: RefCell::default(),
-            asked: Cell::new(0),
+            snapshot_refusal: RefCell::default(),
+            admit_calls: Cell::new(0),
         });
         let notify = Arc::new(Notify::new());
         let events = Events::new(Arc::clone(&notify));
-        let doorkeeper = Rc::clone(&gate) as Rc<dyn Gate>;
-        let network = Network::start(listener, self.id, doorkeeper, self.options, events.clone(), snapshots).unwrap();
+        let dyn_gate = Rc::clone(&gate) as Rc<dyn Gate>;
+        let network = Network::start(listener, self.id, dyn_gate, self.options, events.clone(), snapshots).unwrap();
         let store = TestStore::default();
         Node { id: self.id, network, gate, store, events, notify, batch: Vec::new(), seen: VecDeque::new() }
     }
@@ -188,7 +188,7 @@ impl Node {
 
     /// Waits for an event for which `pick` returns a value, and skips others.
     async fn until<T>(&mut self, what: &str, mut pick: impl FnMut(NetworkEvent) -> Option<T>) -> T {
-        soon(what, async {
+        with_deadline(what, async {
             loop {
                 if let Some(picked) = pick(self.next().await) {
                     return picked;
@@ -260,7 +260,7 @@ impl Node {
 
     async fn stop(mut self) {
         self.network.shutdown();
-        soon("the tasks' end", self.network.join()).await;
+        with_deadline("the tasks' end", self.network.join()).await;
     }
 }
 
@@ -269,7 +269,7 @@ fn message(from: NodeId, to: NodeId, index: u64, bytes: usize) -> Message {
     Message { msg_type: 3, from, to, index, entries, ..Message::default() }
 }
 
-async fn pair(one: Start, two: Start) -> (Node, Node) {
+async fn pair(one: NodeConfig, two: NodeConfig) -> (Node, Node) {
     let (mut one, mut two) = (one.node(), two.node());
     one.network.set_peer(two.id, &two.address());
     two.network.set_peer(one.id, &one.address());
@@ -279,9 +279,9 @@ async fn pair(one: Start, two: Start) -> (Node, Node) {
 }
 
 /// A peer that the test controls frame by frame.
-struct ByHand(TcpStream);
+struct RawConnection(TcpStream);
 
-impl ByHand {
+impl RawConnection {
     async fn connect(to: &Node) -> Self {
         Self(TcpStream::connect(to.network.local_address()).await.unwrap())
     }
@@ -304,10 +304,10 @@ impl ByHand {
     }
 
     async fn read_frame(&mut self, version: u8) -> (FrameKind, Vec<u8>) {
-        soon("a frame", async {
-            let mut front = [0; HEADER_LEN];
-            self.0.read_exact(&mut front).await.unwrap();
-            let header = Header::decode(&front, version, 1 << 20).unwrap().unwrap();
+        with_deadline("a frame", async {
+            let mut header_bytes = [0; HEADER_LEN];
+            self.0.read_exact(&mut header_bytes).await.unwrap();
+            let header = Header::decode(&header_bytes, version, 1 << 20).unwrap().unwrap();
             let mut body = vec![0; header.body_len];
             self.0.read_exact(&mut body).await.unwrap();
             (header.kind, body)
@@ -319,7 +319,7 @@ impl ByHand {
     async fn ended(&mut self) -> Vec<u8> {
         let mut rest = Vec::new();
         // The connection may be closed or reset.
-        let _ = soon("the connection's end", self.0.read_to_end(&mut rest)).await;
+        let _ = with_deadline("the connection's end", self.0.read_to_end(&mut rest)).await;
         rest
     }
 }
@@ -327,8 +327,8 @@ impl ByHand {
 #[test]
 fn every_kind_of_frame_arrives_with_its_authenticated_sender() {
     run(async {
-        let (mut one, mut two) = pair(Start::new(1), Start::new(2)).await;
-        assert!(one.network.connected(2) && two.network.connected(1));
+        let (mut one, mut two) = pair(NodeConfig::new(1), NodeConfig::new(2)).await;
+        assert!(one.network.is_connected(2) && two.network.is_connected(1));
         assert_eq!(one.network.address_of(2), Some(two.address()));
         assert!(one.send(2, 5, 100));
         let mut command = Command::new(b"payload");
@@ -386,7 +386,7 @@ fn every_kind_of_frame_arrives_with_its_authenticated_sender() {
 #[test]
 fn up_contains_the_peers_hello() {
     run(async {
-        let (mut one, mut two) = (Start::new(1).node(), Start { boot: 5, ..Start::new(2) }.node());
+        let (mut one, mut two) = (NodeConfig::new(1).node(), NodeConfig { boot: 5, ..NodeConfig::new(2) }.node());
         one.network.set_peer(2, &two.address());
         let (dialled, _) = one.up(2).await;
         let (answered, _) = two.up(1).await;
@@ -398,7 +398,7 @@ fn up_contains_the_peers_hello() {
 #[test]
 fn ten_thousand_messages_of_mixed_size_keep_their_order() {
     run(async {
-        let (mut one, mut two) = pair(Start::new(1), Start::new(2)).await;
+        let (mut one, mut two) = pair(NodeConfig::new(1), NodeConfig::new(2)).await;
         let sizes = |index: u64| match index % 1000 {
             999 => 700_000,
             n => (n * n % 3001) as usize,
@@ -420,7 +420,7 @@ fn ten_thousand_messages_of_mixed_size_keep_their_order() {
 #[test]
 fn three_nodes_all_reach_each_other() {
     run(async {
-        let mut nodes: Vec<_> = (1..=3).map(|id| Start::new(id).node()).collect();
+        let mut nodes: Vec<_> = (1..=3).map(|id| NodeConfig::new(id).node()).collect();
         let addresses: Vec<_> = nodes.iter().map(|node| (node.id, node.address())).collect();
         for node in &mut nodes {
             for (id, address) in &addresses {
@@ -452,13 +452,13 @@ fn three_nodes_all_reach_each_other() {
 #[test]
 fn a_peer_that_is_started_again_is_found_again() {
     run(async {
-        let (mut one, two) = pair(Start::new(1), Start::new(2)).await;
+        let (mut one, two) = pair(NodeConfig::new(1), NodeConfig::new(2)).await;
         let at = two.network.local_address();
         two.stop().await;
         one.down(2).await;
-        assert!(!one.network.connected(2));
+        assert!(!one.network.is_connected(2));
         assert!(!one.send(2, 1, 1));
-        let mut two = Start { boot: 2, at, ..Start::new(2) }.node();
+        let mut two = NodeConfig { boot: 2, at, ..NodeConfig::new(2) }.node();
         let (hello, _) = one.up(2).await;
         assert_eq!(hello.boot, 2);
         two.network.set_peer(1, &one.address());
@@ -472,7 +472,7 @@ fn a_peer_that_is_started_again_is_found_again() {
 fn an_inbound_connection_ends_the_dialers_pause() {
     run(async {
         // Without the inbound connection, the second attempt would come after the deadline.
-        let mut slow = Start::new(1);
+        let mut slow = NodeConfig::new(1);
         slow.options.redial_min = DEADLINE * 3;
         slow.options.redial_max = DEADLINE * 3;
         let mut one = slow.node();
@@ -480,44 +480,45 @@ fn an_inbound_connection_ends_the_dialers_pause() {
         let at = free.local_addr().unwrap();
         drop(free);
         one.network.set_peer(2, &at.to_string());
-        soon("the first failure", async {
-            while one.network.trouble(2).is_none() {
+        with_deadline("the first failure", async {
+            while one.network.dial_error(2).is_none() {
                 tokio::task::yield_now().await;
             }
         })
         .await;
-        assert!(one.network.trouble(2).unwrap().contains(&at.to_string()));
-        let mut two = Start { at, ..Start::new(2) }.node();
+        assert!(one.network.dial_error(2).unwrap().contains(&at.to_string()));
+        let mut two = NodeConfig { at, ..NodeConfig::new(2) }.node();
         two.network.set_peer(1, &one.address());
         let (_, connection) = one.up(2).await;
         let routed = one
             .until("Routed", |event| match event {
-                NetworkEvent::Routed { peer: 2, connection, lost } => Some((connection, lost)),
+                NetworkEvent::Rerouted { peer: 2, connection, lost } => Some((connection, lost)),
                 _ => None,
             })
             .await;
         assert_eq!(routed, (connection + 1, false));
-        assert_eq!(one.network.trouble(2), None);
+        assert_eq!(one.network.dial_error(2), None);
     });
 }
 
 #[test]
 fn a_refusal_reaches_both_sides_with_its_reason() {
     run(async {
-        let (mut one, mut two) = (Start::new(1).node(), Start { cluster: "other", ..Start::new(2) }.node());
+        let (mut one, mut two) =
+            (NodeConfig::new(1).node(), NodeConfig { cluster: "other", ..NodeConfig::new(2) }.node());
         one.network.set_peer(2, &two.address());
         let reason = "node 1 belongs to cluster \"test\", not \"other\"".to_owned();
         assert_eq!(two.refused().await, (1, true, RefusalCode::Cluster, reason.clone()));
         assert_eq!(one.refused().await, (2, false, RefusalCode::Cluster, reason.clone()));
-        assert!(one.network.trouble(2).unwrap().contains(&reason));
-        assert!(!one.network.connected(2) && !two.network.connected(1));
+        assert!(one.network.dial_error(2).unwrap().contains(&reason));
+        assert!(!one.network.is_connected(2) && !two.network.is_connected(1));
     });
 }
 
 #[test]
 fn a_dialer_can_refuse_a_welcome_with_a_reason() {
     run(async {
-        let (mut one, mut two) = (Start::new(1).node(), Start::new(2).node());
+        let (mut one, mut two) = (NodeConfig::new(1).node(), NodeConfig::new(2).node());
         one.gate.refused.borrow_mut().push(2);
         one.network.set_peer(2, &two.address());
         let reason = "node 2 is not a member".to_owned();
@@ -531,16 +532,16 @@ fn a_dialer_can_refuse_a_welcome_with_a_reason() {
 }
 
 #[test]
-fn a_refusal_is_logged_once_in_a_while_on_both_sides_with_peer_and_reason() {
+fn a_repeated_refusal_is_logged_once_on_each_side_with_peer_and_reason() {
     let log = TestLog::default();
     let _guard = tracing::dispatcher::set_default(&log.dispatch());
     run(async {
-        let (mut one, two) = (Start::new(1).node(), Start { cluster: "other", ..Start::new(2) }.node());
+        let (mut one, two) = (NodeConfig::new(1).node(), NodeConfig { cluster: "other", ..NodeConfig::new(2) }.node());
         one.network.set_peer(2, &two.address());
         one.refused().await;
         // Node 1 continues to dial, and is refused each time.
-        soon("more refusals", async {
-            while two.gate.asked.get() < 5 {
+        with_deadline("more refusals", async {
+            while two.gate.admit_calls.get() < 5 {
                 tokio::task::yield_now().await;
             }
         })
@@ -558,15 +559,15 @@ fn foreign_dialers_neither_fill_the_log_nor_hide_lines_about_peers() {
     let log = TestLog::default();
     let _guard = tracing::dispatcher::set_default(&log.dispatch());
     run(async {
-        let mut one = Start::new(1).node();
+        let mut one = NodeConfig::new(1).node();
         for number in 0..200 {
             // Each dialer is refused with a different text.
-            let mut dialer = ByHand::connect(&one).await;
+            let mut dialer = RawConnection::connect(&one).await;
             let foreign = Hello { cluster: format!("of {number}"), ..hello(2, 1, 1) };
             dialer.0.write_all(&encode_offer(FrameKind::Hello, &HandshakeOffer::new(foreign)).unwrap()).await.unwrap();
             assert_eq!(dialer.read_frame(HANDSHAKE_FORMAT).await.0, FrameKind::Refuse);
         }
-        let two = Start { cluster: "other", ..Start::new(2) }.node();
+        let two = NodeConfig { cluster: "other", ..NodeConfig::new(2) }.node();
         one.network.set_peer(2, &two.address());
         assert!(!one.refused_by_them().await.is_empty());
     });
@@ -579,7 +580,7 @@ fn foreign_dialers_neither_fill_the_log_nor_hide_lines_about_peers() {
 #[test]
 fn a_node_that_dials_itself_is_refused() {
     run(async {
-        let mut one = Start::new(1).node();
+        let mut one = NodeConfig::new(1).node();
         let itself = one.address();
         one.network.set_peer(2, &itself);
         let mut refused = Vec::new();
@@ -597,14 +598,14 @@ fn a_node_that_dials_itself_is_refused() {
 #[test]
 fn an_address_that_belongs_to_another_node_is_refused() {
     run(async {
-        let (mut one, mut three) = (Start::new(1).node(), Start::new(3).node());
+        let (mut one, mut three) = (NodeConfig::new(1).node(), NodeConfig::new(3).node());
         one.network.set_peer(2, &three.address());
         let (_, _, code, reason) = one.refused().await;
         assert_eq!(code, RefusalCode::WrongNode);
         assert!(reason.contains("reached node 3"), "{reason}");
         assert!(three.refused().await.1);
         // With the right address, it connects.
-        let two = Start::new(2).node();
+        let two = NodeConfig::new(2).node();
         one.network.set_peer(2, &two.address());
         one.up(2).await;
     });
@@ -613,20 +614,20 @@ fn an_address_that_belongs_to_another_node_is_refused() {
 #[test]
 fn garbage_is_dropped_while_others_go_on() {
     run(async {
-        let mut start = Start::new(1);
+        let mut start = NodeConfig::new(1);
         start.options.handshake_timeout = Duration::from_millis(400);
-        let (mut one, mut two) = pair(start, Start::new(2)).await;
-        let mut garbage = ByHand::connect(&one).await;
+        let (mut one, mut two) = pair(start, NodeConfig::new(2)).await;
+        let mut garbage = RawConnection::connect(&one).await;
         garbage.0.write_all(b"GET / HTTP/1.1\r\nHost: example\r\n\r\n").await.unwrap();
-        let mut huge = ByHand::connect(&one).await;
+        let mut huge = RawConnection::connect(&one).await;
         huge.0.write_all(&[0xff, 0xff, 0xff, 0xff, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0]).await.unwrap();
-        let mut half = ByHand::connect(&one).await;
+        let mut half = RawConnection::connect(&one).await;
         half.0
             .write_all(&encode_offer(FrameKind::Hello, &HandshakeOffer::new(hello(9, 1, 1))).unwrap()[..40])
             .await
             .unwrap();
-        let mut silent = ByHand::connect(&one).await;
-        let mut gone = ByHand::connect(&one).await;
+        let mut silent = RawConnection::connect(&one).await;
+        let mut gone = RawConnection::connect(&one).await;
         gone.0.shutdown().await.unwrap();
         for index in 0..100 {
             two.send_now(1, index);
@@ -649,9 +650,9 @@ fn garbage_is_dropped_while_others_go_on() {
 #[test]
 fn a_peer_that_breaks_the_protocol_is_dropped_while_others_go_on() {
     run(async {
-        let mut start = Start::new(1);
+        let mut start = NodeConfig::new(1);
         start.options.frame_bytes_max = 1 << 20;
-        let (mut one, mut two) = pair(start, Start::new(2)).await;
+        let (mut one, mut two) = pair(start, NodeConfig::new(2)).await;
         let frame = |version, kind, body: &[u8]| {
             let mut bytes = Vec::new();
             let begun = begin(&mut bytes, version, kind, 1);
@@ -679,17 +680,17 @@ fn a_peer_that_breaks_the_protocol_is_dropped_while_others_go_on() {
             (frame(PROTOCOL_VERSION, FrameKind::Durable, &[1]), "shorter"),
         ];
         for (bytes, expected) in cases {
-            let (mut dialer, kind, _) = ByHand::handshake(&one, 3, 1).await;
+            let (mut dialer, kind, _) = RawConnection::handshake(&one, 3, 1).await;
             assert_eq!(kind, FrameKind::Welcome);
             one.up(3).await;
             dialer.0.write_all(&bytes).await.unwrap();
             let reason = one.down(3).await;
             assert!(reason.contains(expected), "{reason} instead of {expected}");
-            let last_words = dialer.ended().await;
-            assert_eq!(decode_refusal(&last_words[HEADER_LEN..]).unwrap().reason, reason, "it is sent as well");
+            let last_frame = dialer.ended().await;
+            assert_eq!(decode_refusal(&last_frame[HEADER_LEN..]).unwrap().reason, reason, "it is sent as well");
         }
-        // Half a frame is no protocol error, but never becomes an event.
-        let (mut half, ..) = ByHand::handshake(&one, 3, 1).await;
+        // Half a frame is not a protocol error. It becomes an event only when the rest has arrived.
+        let (mut half, ..) = RawConnection::handshake(&one, 3, 1).await;
         one.up(3).await;
         let whole = {
             let mut batch = peer::batch::FrameBatch::new(1 << 20);
@@ -713,13 +714,13 @@ fn a_peer_that_breaks_the_protocol_is_dropped_while_others_go_on() {
 #[test]
 fn the_oldest_unfinished_handshake_makes_room_for_the_next() {
     run(async {
-        let mut start = Start::new(1);
+        let mut start = NodeConfig::new(1);
         start.options.handshakes_max = 3;
         start.options.handshake_timeout = DEADLINE * 3;
-        let (mut one, mut two) = (start.node(), Start::new(2).node());
+        let (mut one, mut two) = (start.node(), NodeConfig::new(2).node());
         let mut silent = Vec::new();
         for _ in 0..4 {
-            silent.push(ByHand::connect(&one).await);
+            silent.push(RawConnection::connect(&one).await);
         }
         silent[0].ended().await;
         // Pending handshakes do not keep a peer out.
@@ -735,7 +736,7 @@ fn the_oldest_unfinished_handshake_makes_room_for_the_next() {
 #[test]
 fn dialers_at_one_address_do_not_crowd_out_those_at_another() {
     run(async {
-        let mut start = Start::new(1);
+        let mut start = NodeConfig::new(1);
         start.options.handshakes_max = 6;
         start.options.handshakes_per_address_max = 4;
         start.options.handshake_timeout = DEADLINE * 3;
@@ -745,7 +746,7 @@ fn dialers_at_one_address_do_not_crowd_out_those_at_another() {
             async move {
                 let socket = tokio::net::TcpSocket::new_v4().unwrap();
                 socket.bind(format!("{from}:0").parse().unwrap()).unwrap();
-                ByHand(socket.connect(at).await.unwrap())
+                RawConnection(socket.connect(at).await.unwrap())
             }
         };
         let mut early = connect("127.0.0.2").await;
@@ -770,10 +771,10 @@ fn dialers_at_one_address_do_not_crowd_out_those_at_another() {
 }
 
 #[test]
-fn a_peer_that_closes_in_order_is_known_to_have_done_so() {
+fn down_reports_whether_the_peer_closed_cleanly() {
     run(async {
         for clean in [true, false] {
-            let (mut one, mut two) = (Start::new(1).node(), Start::new(2).node());
+            let (mut one, mut two) = (NodeConfig::new(1).node(), NodeConfig::new(2).node());
             one.network.set_peer(2, &two.address());
             one.up(2).await;
             two.up(1).await;
@@ -781,7 +782,7 @@ fn a_peer_that_closes_in_order_is_known_to_have_done_so() {
             if clean {
                 // The driver has not taken these messages, which makes no difference.
                 two.send_now(1, 5);
-                soon("the peers' hanging up", one.network.disconnect()).await;
+                with_deadline("the peers' hanging up", one.network.disconnect()).await;
                 assert!(TcpListener::bind(one.network.local_address()).is_ok(), "it does not listen any more");
             }
             one.stop().await;
@@ -799,22 +800,22 @@ fn a_peer_that_closes_in_order_is_known_to_have_done_so() {
 #[test]
 fn peers_that_close_at_the_same_time_do_not_wait_for_each_other() {
     run(async {
-        let (mut one, mut two) = (Start::new(1).node(), Start::new(2).node());
+        let (mut one, mut two) = (NodeConfig::new(1).node(), NodeConfig::new(2).node());
         one.network.set_peer(2, &two.address());
         one.up(2).await;
         two.up(1).await;
         assert!(one.send(2, 9, 100) && two.send(1, 9, 100));
-        soon("both ends", async { tokio::join!(one.network.disconnect(), two.network.disconnect()) }).await;
+        with_deadline("both ends", async { tokio::join!(one.network.disconnect(), two.network.disconnect()) }).await;
     });
 }
 
 #[derive(Default)]
-struct Names {
+struct TestResolver {
     known: RefCell<HashMap<String, SocketAddr>>,
     asked: Cell<u32>,
 }
 
-impl Resolve for Names {
+impl Resolve for TestResolver {
     fn resolve<'a>(&'a self, address: &'a str) -> Lookup<'a> {
         self.asked.set(self.asked.get() + 1);
         let found = self.known.borrow().get(address).copied();
@@ -826,26 +827,26 @@ impl Resolve for Names {
 #[test]
 fn a_name_is_looked_up_again_at_each_attempt() {
     run(async {
-        let names = Rc::new(Names::default());
-        let mut start = Start::new(1);
-        start.options.resolver = Rc::clone(&names) as Rc<dyn Resolve>;
+        let resolver = Rc::new(TestResolver::default());
+        let mut start = NodeConfig::new(1);
+        start.options.resolver = Rc::clone(&resolver) as Rc<dyn Resolve>;
         let mut one = start.node();
         one.network.set_peer(2, "two.example:7400");
-        soon("three look-ups", async {
-            while names.asked.get() < 3 {
+        with_deadline("three look-ups", async {
+            while resolver.asked.get() < 3 {
                 tokio::task::yield_now().await;
             }
         })
         .await;
-        assert!(one.network.trouble(2).unwrap().contains("two.example:7400 cannot be looked up: no such name"));
-        let two = Start::new(2).node();
-        names.known.borrow_mut().insert("two.example:7400".into(), two.network.local_address());
+        assert!(one.network.dial_error(2).unwrap().contains("two.example:7400 cannot be looked up: no such name"));
+        let two = NodeConfig::new(2).node();
+        resolver.known.borrow_mut().insert("two.example:7400".into(), two.network.local_address());
         one.up(2).await;
         // The name gets another address.
         two.stop().await;
         one.down(2).await;
-        let two = Start { boot: 2, ..Start::new(2) }.node();
-        names.known.borrow_mut().insert("two.example:7400".into(), two.network.local_address());
+        let two = NodeConfig { boot: 2, ..NodeConfig::new(2) }.node();
+        resolver.known.borrow_mut().insert("two.example:7400".into(), two.network.local_address());
         assert_eq!(one.up(2).await.0.boot, 2);
     });
 }
@@ -853,10 +854,10 @@ fn a_name_is_looked_up_again_at_each_attempt() {
 #[test]
 fn a_peer_that_does_not_read_is_dropped_instead_of_buffered_for_ever() {
     run(async {
-        let mut start = Start::new(1);
+        let mut start = NodeConfig::new(1);
         start.options.backlog_bytes_max = 2 << 20;
         let mut one = start.node();
-        let (_never_read, ..) = ByHand::handshake(&one, 2, 1).await;
+        let (_never_read, ..) = RawConnection::handshake(&one, 2, 1).await;
         one.up(2).await;
         let mut sent = 0;
         while one.send(2, sent, 100_000) {
@@ -867,17 +868,17 @@ fn a_peer_that_does_not_read_is_dropped_instead_of_buffered_for_ever() {
         }
         let reason = one.down(2).await;
         assert!(reason.contains("unsent") && reason.contains("2097152"), "{reason}");
-        assert!(!one.network.connected(2));
+        assert!(!one.network.is_connected(2));
     });
 }
 
 #[test]
 fn a_round_that_never_flushes_does_not_grow_without_bound() {
     run(async {
-        let mut start = Start::new(1);
+        let mut start = NodeConfig::new(1);
         start.options.backlog_bytes_max = 2 << 20;
         let mut one = start.node();
-        let (_never_read, ..) = ByHand::handshake(&one, 2, 1).await;
+        let (_never_read, ..) = RawConnection::handshake(&one, 2, 1).await;
         one.up(2).await;
         let mut sent = 0;
         while one.send(2, sent, 100_000) {
@@ -891,26 +892,26 @@ fn a_round_that_never_flushes_does_not_grow_without_bound() {
 #[test]
 fn a_driver_that_is_behind_makes_its_readers_wait() {
     run(async {
-        let mut start = Start::new(2);
+        let mut start = NodeConfig::new(2);
         start.options.unread_bytes_max = 1 << 20;
-        let (mut one, mut two) = pair(Start::new(1), start).await;
+        let (mut one, mut two) = pair(NodeConfig::new(1), start).await;
         const COUNT: usize = 400;
         for index in 0..COUNT {
             assert!(one.send(2, index as u64, 100_000));
         }
         one.network.flush();
-        soon("the reader's pause", async {
+        with_deadline("the reader's pause", async {
             while two.events.unread_bytes() <= 1 << 20 {
                 tokio::task::yield_now().await;
             }
         })
         .await;
         let mut got = 0;
-        soon("all messages", async {
+        with_deadline("all messages", async {
             while got < COUNT {
-                // One read more than the limit, which may complete one more frame.
+                // The queue can exceed its limit by one read, which may complete one more frame.
                 assert!(two.events.unread_bytes() < 5 << 20, "{}", two.events.unread_bytes());
-                got += two.raft_now();
+                got += two.take_raft_count();
                 tokio::task::yield_now().await;
             }
         })
@@ -920,8 +921,8 @@ fn a_driver_that_is_behind_makes_its_readers_wait() {
 }
 
 impl Node {
-    /// Raft messages in the next batch, which may be empty.
-    fn raft_now(&mut self) -> usize {
+    /// Takes all queued events, and returns how many Raft messages they contain.
+    fn take_raft_count(&mut self) -> usize {
         self.events.take(&mut self.batch);
         let count = |event: &NetworkEvent| match event {
             NetworkEvent::Raft { messages, .. } => messages.len(),
@@ -934,10 +935,10 @@ impl Node {
 #[test]
 fn a_node_behind_nat_is_reached_over_the_connection_it_dialled() {
     run(async {
-        let (mut one, mut hidden) = (Start::new(1).node(), Start::new(2).node());
+        let (mut one, mut hidden) = (NodeConfig::new(1).node(), NodeConfig::new(2).node());
         // Node 1 has a wrong address for node 2.
-        let nowhere = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        one.network.set_peer(2, &nowhere.to_string());
+        let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        one.network.set_peer(2, &closed_port.to_string());
         hidden.network.set_peer(1, &one.address());
         one.up(2).await;
         hidden.up(1).await;
@@ -947,7 +948,7 @@ fn a_node_behind_nat_is_reached_over_the_connection_it_dialled() {
             hidden.send_now(1, index);
             assert_eq!(one.raft(2, 1).await[0].index, index);
         }
-        assert!(one.network.trouble(2).unwrap().contains(&nowhere.to_string()));
+        assert!(one.network.dial_error(2).unwrap().contains(&closed_port.to_string()));
         hidden.stop().await;
         one.down(2).await;
     });
@@ -956,15 +957,15 @@ fn a_node_behind_nat_is_reached_over_the_connection_it_dialled() {
 #[test]
 fn connections_of_an_earlier_boot_are_closed() {
     run(async {
-        let mut one = Start::new(1).node();
-        let (mut first, ..) = ByHand::handshake(&one, 2, 1).await;
+        let mut one = NodeConfig::new(1).node();
+        let (mut first, ..) = RawConnection::handshake(&one, 2, 1).await;
         one.up(2).await;
-        let (mut second, ..) = ByHand::handshake(&one, 2, 2).await;
+        let (mut second, ..) = RawConnection::handshake(&one, 2, 2).await;
         assert!(one.down(2).await.contains("started again"));
         assert_eq!(one.up(2).await.0.boot, 2);
         first.ended().await;
         // A late connection of the first start does not become the route.
-        let (mut straggler, ..) = ByHand::handshake(&one, 2, 1).await;
+        let (mut straggler, ..) = RawConnection::handshake(&one, 2, 1).await;
         straggler.ended().await;
         one.send_now(2, 3);
         assert_eq!(second.read_frame(PROTOCOL_VERSION).await.0, FrameKind::Raft);
@@ -974,16 +975,16 @@ fn connections_of_an_earlier_boot_are_closed() {
 #[test]
 fn the_newest_inbound_connection_is_the_route_and_their_number_is_bounded() {
     run(async {
-        let mut start = Start::new(1);
+        let mut start = NodeConfig::new(1);
         start.options.inbound_per_peer_max = 2;
         let mut one = start.node();
         let mut connections = Vec::new();
         for _ in 0..3 {
-            connections.push(ByHand::handshake(&one, 2, 1).await.0);
+            connections.push(RawConnection::handshake(&one, 2, 1).await.0);
         }
         one.up(2).await;
         for _ in 0..2 {
-            one.until("Routed", |event| matches!(event, NetworkEvent::Routed { peer: 2, .. }).then_some(())).await;
+            one.until("Routed", |event| matches!(event, NetworkEvent::Rerouted { peer: 2, .. }).then_some(())).await;
         }
         connections[0].ended().await;
         one.send_now(2, 1);
@@ -992,7 +993,7 @@ fn the_newest_inbound_connection_is_the_route_and_their_number_is_bounded() {
         drop(connections.pop());
         let lost = one
             .until("Routed", |event| match event {
-                NetworkEvent::Routed { peer: 2, lost, .. } => Some(lost),
+                NetworkEvent::Rerouted { peer: 2, lost, .. } => Some(lost),
                 _ => None,
             })
             .await;
@@ -1005,7 +1006,7 @@ fn the_newest_inbound_connection_is_the_route_and_their_number_is_bounded() {
 #[test]
 fn a_removed_peer_is_down_and_not_dialled_again() {
     run(async {
-        let (mut one, mut two) = pair(Start::new(1), Start::new(2)).await;
+        let (mut one, mut two) = pair(NodeConfig::new(1), NodeConfig::new(2)).await;
         two.gate.refused.borrow_mut().push(1);
         one.gate.refused.borrow_mut().push(2);
         one.network.remove_peer(2);
@@ -1020,8 +1021,8 @@ fn a_removed_peer_is_down_and_not_dialled_again() {
 #[test]
 fn a_node_of_a_newer_protocol_is_sent_the_versions() {
     run(async {
-        let mut one = Start::new(1).node();
-        let mut newer = ByHand::connect(&one).await;
+        let mut one = NodeConfig::new(1).node();
+        let mut newer = RawConnection::connect(&one).await;
         let offer = HandshakeOffer { hello: hello(2, 1, 1), version_min: 8, version_max: 9 };
         newer.0.write_all(&encode_offer(FrameKind::Hello, &offer).unwrap()).await.unwrap();
         let (kind, body) = newer.read_frame(HANDSHAKE_FORMAT).await;
@@ -1031,7 +1032,7 @@ fn a_node_of_a_newer_protocol_is_sent_the_versions() {
         assert!(refusal.reason.contains("8 to 9"), "{refusal}");
         assert_eq!(one.refused().await.2, RefusalCode::Version);
         // A node that also supports our version is admitted, and gets our Hello.
-        let mut both = ByHand::connect(&one).await;
+        let mut both = RawConnection::connect(&one).await;
         let offer = HandshakeOffer { version_min: 1, ..offer };
         both.0.write_all(&encode_offer(FrameKind::Hello, &offer).unwrap()).await.unwrap();
         let (kind, body) = both.read_frame(HANDSHAKE_FORMAT).await;
@@ -1041,11 +1042,11 @@ fn a_node_of_a_newer_protocol_is_sent_the_versions() {
 }
 
 #[test]
-fn what_no_frame_can_hold_is_not_sent_and_harms_nothing() {
+fn an_oversized_message_is_not_sent_and_the_others_arrive() {
     run(async {
-        let mut start = Start::new(1);
+        let mut start = NodeConfig::new(1);
         start.options.frame_bytes_max = 10_000;
-        let (mut one, mut two) = pair(start, Start::new(2)).await;
+        let (mut one, mut two) = pair(start, NodeConfig::new(2)).await;
         assert!(one.send(2, 1, 100));
         assert!(!one.send(2, 2, 20_000));
         assert!(one.send(2, 3, 100));
@@ -1058,7 +1059,7 @@ fn what_no_frame_can_hold_is_not_sent_and_harms_nothing() {
 #[test]
 fn nothing_outlives_a_shutdown_and_what_was_sent_before_arrives() {
     run(async {
-        let (mut one, mut two) = pair(Start::new(1), Start::new(2)).await;
+        let (mut one, mut two) = pair(NodeConfig::new(1), NodeConfig::new(2)).await;
         // On an established route the last frame is written directly.
         one.send_now(2, 1);
         two.raft(1, 1).await;
@@ -1080,7 +1081,7 @@ fn nothing_outlives_a_shutdown_and_what_was_sent_before_arrives() {
 #[ignore = "prints figures; run with --release --ignored --nocapture"]
 fn throughput_of_a_pair() {
     run(async {
-        let (mut one, mut two) = pair(Start::new(1), Start::new(2)).await;
+        let (mut one, mut two) = pair(NodeConfig::new(1), NodeConfig::new(2)).await;
         for (round, bytes) in [(1, 64), (64, 64), (256, 64), (256, 1024), (16, 65_536)] {
             let prepared: Vec<_> = (0..round).map(|index| message(1, 2, index, bytes)).collect();
             let begun = Instant::now();

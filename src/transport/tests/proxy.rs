@@ -15,27 +15,27 @@ use crate::transport::wire::{FrameKind, Header, HANDSHAKE_BYTES_MAX, HANDSHAKE_F
 
 /// A fault on one connection. Bytes are counted from the end of the handshake.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Mishap {
-    /// It breaks after this many bytes from the dialer.
+pub enum ProxyFault {
+    /// The connection breaks after this many bytes from the dialer.
     Cut(usize),
-    /// It breaks after this many bytes from the acceptor.
+    /// The connection breaks after this many bytes from the acceptor.
     CutAnswers(usize),
-    /// This bit of this byte from the dialer is flipped.
+    /// One bit from the dialer is flipped: the offset of its byte, and its position in that byte.
     Flip(usize, u32),
     /// After this many bytes from the dialer nothing is forwarded, and the connection stays open.
     Stall(usize),
 }
 
 #[derive(Clone, Default)]
-pub struct Mishaps(Rc<RefCell<(VecDeque<Mishap>, usize)>>);
+pub struct ProxyFaults(Rc<RefCell<(VecDeque<ProxyFault>, usize)>>);
 
-impl Mishaps {
+impl ProxyFaults {
     /// Adds a fault for the next connection that has none.
-    pub fn add(&self, mishap: Mishap) {
-        self.0.borrow_mut().0.push_back(mishap);
+    pub fn add(&self, fault: ProxyFault) {
+        self.0.borrow_mut().0.push_back(fault);
     }
 
-    fn next(&self) -> Option<Mishap> {
+    fn next(&self) -> Option<ProxyFault> {
         let mut this = self.0.borrow_mut();
         this.1 += 1;
         this.0.pop_front()
@@ -48,43 +48,43 @@ impl Mishaps {
 }
 
 /// Starts a proxy in front of `target`. Returns its address.
-pub async fn before(target: SocketAddr, mishaps: Mishaps) -> SocketAddr {
+pub async fn start_proxy(target: SocketAddr, faults: ProxyFaults) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
     spawn_local(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let mishaps = mishaps.clone();
+            let faults = faults.clone();
             spawn_local(async move {
                 // A broken connection is no failure of the proxy.
-                let _ = pass(stream, target, mishaps).await;
+                let _ = forward_connection(stream, target, faults).await;
             });
         }
     });
     at
 }
 
-async fn pass(dialer: TcpStream, target: SocketAddr, mishaps: Mishaps) -> std::io::Result<()> {
+async fn forward_connection(dialer: TcpStream, target: SocketAddr, faults: ProxyFaults) -> std::io::Result<()> {
     let acceptor = TcpStream::connect(target).await?;
     dialer.set_nodelay(true)?;
     acceptor.set_nodelay(true)?;
     let (mut from_dialer, to_dialer) = dialer.into_split();
     let (mut from_acceptor, mut to_acceptor) = acceptor.into_split();
-    let hello = frame(&mut from_dialer).await?;
+    let hello = read_frame(&mut from_dialer).await?;
     let role = decode_offer(FrameKind::Hello, &hello[HEADER_LEN..]).map(|offer| offer.hello.role);
     to_acceptor.write_all(&hello).await?;
-    let mut mishap = None;
+    let mut fault = None;
     let mut to_dialer = to_dialer;
     if role == Ok(Role::Snapshot) {
-        mishap = mishaps.next();
-        let welcome = frame(&mut from_acceptor).await?;
+        fault = faults.next();
+        let welcome = read_frame(&mut from_acceptor).await?;
         to_dialer.write_all(&welcome).await?;
-        let confirm = frame(&mut from_dialer).await?;
+        let confirm = read_frame(&mut from_dialer).await?;
         to_acceptor.write_all(&confirm).await?;
     }
     let stalled = Rc::new(RefCell::new(false));
     tokio::select! {
-        ended = copy(&mut from_dialer, &mut to_acceptor, true, mishap, Rc::clone(&stalled)) => ended,
-        ended = copy(&mut from_acceptor, &mut to_dialer, false, mishap, stalled) => ended,
+        ended = copy(&mut from_dialer, &mut to_acceptor, true, fault, Rc::clone(&stalled)) => ended,
+        ended = copy(&mut from_acceptor, &mut to_dialer, false, fault, stalled) => ended,
     }
 }
 
@@ -92,11 +92,11 @@ async fn pass(dialer: TcpStream, target: SocketAddr, mishaps: Mishaps) -> std::i
 async fn copy(
     from: &mut OwnedReadHalf,
     to: &mut OwnedWriteHalf,
-    is_dialers: bool,
-    mishap: Option<Mishap>,
+    is_from_dialer: bool,
+    fault: Option<ProxyFault>,
     stalled: Rc<RefCell<bool>>,
 ) -> std::io::Result<()> {
-    let mut passed = 0;
+    let mut forwarded = 0;
     let mut buffer = vec![0; 64 << 10];
     loop {
         let count = from.read(&mut buffer).await?;
@@ -105,25 +105,25 @@ async fn copy(
         }
         let mut bytes = &mut buffer[..count];
         let mut is_end = false;
-        match mishap {
-            Some(Mishap::Cut(at)) if is_dialers && passed + count >= at => {
-                bytes = &mut bytes[..at - passed];
+        match fault {
+            Some(ProxyFault::Cut(at)) if is_from_dialer && forwarded + count >= at => {
+                bytes = &mut bytes[..at - forwarded];
                 is_end = true;
             }
-            Some(Mishap::CutAnswers(at)) if !is_dialers && passed + count >= at => {
-                bytes = &mut bytes[..at - passed];
+            Some(ProxyFault::CutAnswers(at)) if !is_from_dialer && forwarded + count >= at => {
+                bytes = &mut bytes[..at - forwarded];
                 is_end = true;
             }
-            Some(Mishap::Flip(at, bit)) if is_dialers && (passed..passed + count).contains(&at) => {
-                bytes[at - passed] ^= 1 << bit;
+            Some(ProxyFault::Flip(at, bit)) if is_from_dialer && (forwarded..forwarded + count).contains(&at) => {
+                bytes[at - forwarded] ^= 1 << bit;
             }
-            Some(Mishap::Stall(at)) if is_dialers && passed + count >= at => {
-                bytes = &mut bytes[..at - passed];
+            Some(ProxyFault::Stall(at)) if is_from_dialer && forwarded + count >= at => {
+                bytes = &mut bytes[..at - forwarded];
                 *stalled.borrow_mut() = true;
             }
             _ => {}
         }
-        passed += bytes.len();
+        forwarded += bytes.len();
         to.write_all(bytes).await?;
         if is_end {
             return Ok(());
@@ -135,7 +135,7 @@ async fn copy(
     }
 }
 
-async fn frame(from: &mut OwnedReadHalf) -> std::io::Result<Vec<u8>> {
+async fn read_frame(from: &mut OwnedReadHalf) -> std::io::Result<Vec<u8>> {
     let mut frame = vec![0; HEADER_LEN];
     from.read_exact(&mut frame).await?;
     let header = Header::decode(&frame, HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX).unwrap().unwrap();

@@ -5,22 +5,22 @@ use std::collections::BTreeSet;
 use prost::Message as _;
 use raft::eraftpb::{MessageType, Snapshot, SnapshotMetadata};
 
-use super::proxy::{self, Mishap, Mishaps};
+use super::proxy::{self, ProxyFault, ProxyFaults};
 use super::test_store::TestFile;
 use super::*;
 use crate::engine::GroupId;
 use crate::storage;
-use crate::storage::snapshot::{Form, Head, SnapshotFile, SnapshotName};
+use crate::storage::snapshot::{Head, SnapshotFile, SnapshotForm, SnapshotName};
 use crate::transport::snapshots::frames::{
     decode_begin, decode_offset, encode_begin, encode_data, encode_done, encode_offset, encode_wait, BEGIN_BYTES_MAX,
-    PIECE_BYTES_MAX, PIECE_FRONT_LEN,
+    PIECE_BYTES_MAX, PIECE_HEADER_LEN,
 };
 
 const PIECE: usize = 50;
-const PIECE_FRAME: usize = HEADER_LEN + PIECE_FRONT_LEN + PIECE;
+const PIECE_FRAME: usize = HEADER_LEN + PIECE_HEADER_LEN + PIECE;
 const OFFSET_FRAME: usize = HEADER_LEN + 8;
 
-fn message_of(from: NodeId, to: NodeId, term: u64, name: &SnapshotName) -> Message {
+fn snapshot_message(from: NodeId, to: NodeId, term: u64, name: &SnapshotName) -> Message {
     let metadata = SnapshotMetadata { index: name.index, term: name.term, ..SnapshotMetadata::default() };
     let snapshot = Snapshot { data: name.encode_to_vec(), metadata: Some(metadata) };
     Message {
@@ -34,8 +34,8 @@ fn message_of(from: NodeId, to: NodeId, term: u64, name: &SnapshotName) -> Messa
 }
 
 /// A node with small pieces, and a rate that does not delay the test.
-fn quick(id: NodeId) -> Start {
-    let mut start = Start::new(id);
+fn fast_config(id: NodeId) -> NodeConfig {
+    let mut start = NodeConfig::new(id);
     start.options.snapshot_bytes_per_s = 1 << 40;
     start.options.snapshot_piece_bytes = PIECE;
     start
@@ -43,12 +43,12 @@ fn quick(id: NodeId) -> Start {
 
 impl Node {
     pub(super) fn send_file(&mut self, to: NodeId, file: &Arc<TestFile>) {
-        self.send_file_in(to, 5, file);
+        self.send_file_in_term(to, 5, file);
     }
 
     /// Sends `file` as the leader of that term.
-    fn send_file_in(&mut self, to: NodeId, term: u64, file: &Arc<TestFile>) {
-        let message = message_of(self.id, to, term, file.name());
+    fn send_file_in_term(&mut self, to: NodeId, term: u64, file: &Arc<TestFile>) {
+        let message = snapshot_message(self.id, to, term, file.name());
         self.network.send_snapshot(to, 1, &message, Arc::clone(file) as Arc<dyn SnapshotFile>);
     }
 
@@ -71,13 +71,13 @@ impl Node {
     /// Checks that this file was received, in one event.
     pub(super) async fn receives(&mut self, from: NodeId, file: &TestFile) {
         let (sender, group, message, received) = self.received().await;
-        assert_eq!((sender, group, &message), (from, 1, &message_of(from, self.id, 5, file.name())));
+        assert_eq!((sender, group, &message), (from, 1, &snapshot_message(from, self.id, 5, file.name())));
         let bytes = received.read_at(0, usize::MAX).unwrap();
         assert!(received.name() == file.name() && bytes == file.bytes, "another file came");
     }
 
     /// The remaining events about snapshots.
-    fn more_about_snapshots(&mut self) -> Vec<NetworkEvent> {
+    fn take_snapshot_events(&mut self) -> Vec<NetworkEvent> {
         self.events.take(&mut self.batch);
         self.seen.extend(self.batch.drain(..));
         let is_about = |event: &NetworkEvent| {
@@ -88,16 +88,16 @@ impl Node {
 }
 
 /// Node 1 reaches node 2 through a proxy.
-async fn through_proxy(one: Start, two: Start) -> (Node, Node, Mishaps) {
+async fn through_proxy(one: NodeConfig, two: NodeConfig) -> (Node, Node, ProxyFaults) {
     let (mut one, two) = (one.node(), two.node());
-    let mishaps = Mishaps::default();
-    let at = proxy::before(two.network.local_address(), mishaps.clone()).await;
+    let faults = ProxyFaults::default();
+    let at = proxy::start_proxy(two.network.local_address(), faults.clone()).await;
     one.network.set_peer(2, &at.to_string());
     one.up(2).await;
-    (one, two, mishaps)
+    (one, two, faults)
 }
 
-impl ByHand {
+impl RawConnection {
     /// Dials to send a snapshot.
     async fn for_snapshot(to: &Node, from: NodeId) -> Self {
         let (this, kind, body) =
@@ -109,7 +109,7 @@ impl ByHand {
     /// Announces that file as the leader of term 5.
     async fn begin(to: &Node, from: NodeId, name: &SnapshotName) -> Self {
         let mut this = Self::for_snapshot(to, from).await;
-        this.send_frame(&encode_begin(1, &message_of(from, to.id, 5, name)).unwrap()).await;
+        this.send_frame(&encode_begin(1, &snapshot_message(from, to.id, 5, name)).unwrap()).await;
         this
     }
 
@@ -137,7 +137,7 @@ impl ByHand {
     /// Accepts a connection as node 2, in this role.
     async fn answer(listener: &tokio::net::TcpListener, wanted: Role, role: Role) -> Self {
         loop {
-            let (stream, _) = soon("a dialer", listener.accept()).await.unwrap();
+            let (stream, _) = with_deadline("a dialer", listener.accept()).await.unwrap();
             let mut this = Self(stream);
             let (kind, body) = this.read_frame(HANDSHAKE_FORMAT).await;
             let theirs = decode_offer(kind, &body).unwrap().hello;
@@ -154,9 +154,9 @@ impl ByHand {
 #[test]
 fn a_snapshot_arrives_whole_and_disturbs_no_route() {
     run(async {
-        let mut two = quick(2);
+        let mut two = fast_config(2);
         two.options.inbound_per_peer_max = 1;
-        let (mut one, mut two) = pair(quick(1), two).await;
+        let (mut one, mut two) = pair(fast_config(1), two).await;
         let file = TestFile::of(70, 1234);
         one.send_file(2, &file);
         two.receives(1, &file).await;
@@ -184,23 +184,23 @@ fn a_snapshot_crosses_from_one_directory_to_another() {
     run(async {
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (from, to) = (storage::disk::open(from.path()).unwrap(), storage::disk::open(to.path()).unwrap());
-        let head = Head { group: 1, index: 70, term: 3, form: Form::Chunks, meta: b"meta".to_vec() };
+        let head = Head { group: 1, index: 70, term: 3, form: SnapshotForm::Chunks, meta: b"meta".to_vec() };
         let mut writer = from.snapshots.create(&head).unwrap();
         let chunks: Vec<_> = (0..9).map(|n| vec![n; 700]).collect();
         chunks.iter().for_each(|chunk| writer.write_chunk(chunk).unwrap());
         let file = writer.finish().unwrap();
-        let mut one = quick(1).node();
-        let mut two = quick(2).node_with(Arc::clone(&to.snapshots));
-        let mishaps = Mishaps::default();
-        let at = proxy::before(two.network.local_address(), mishaps.clone()).await;
+        let mut one = fast_config(1).node();
+        let mut two = fast_config(2).node_with(Arc::clone(&to.snapshots));
+        let faults = ProxyFaults::default();
+        let at = proxy::start_proxy(two.network.local_address(), faults.clone()).await;
         one.network.set_peer(2, &at.to_string());
         for cut in [100, 1000, 3000] {
-            mishaps.add(Mishap::Cut(cut));
+            faults.add(ProxyFault::Cut(cut));
         }
-        one.network.send_snapshot(2, 1, &message_of(1, 2, 5, file.name()), Arc::clone(&file));
+        one.network.send_snapshot(2, 1, &snapshot_message(1, 2, 5, file.name()), Arc::clone(&file));
         let (_, _, _, received) = two.received().await;
         assert_eq!(one.sent().await, (2, 70, Ok(())));
-        assert_eq!(mishaps.connections(), 4);
+        assert_eq!(faults.connections(), 4);
         assert_eq!((received.name(), received.head()), (file.name(), &head));
         let read: Result<Vec<_>, _> = Arc::clone(&received).chunks().collect();
         assert_eq!(read.unwrap(), chunks);
@@ -211,7 +211,7 @@ fn a_snapshot_crosses_from_one_directory_to_another() {
 #[test]
 fn a_file_that_is_there_already_is_not_sent_again() {
     run(async {
-        let (mut one, mut two) = pair(quick(1), quick(2)).await;
+        let (mut one, mut two) = pair(fast_config(1), fast_config(2)).await;
         let file = TestFile::of(70, 1234);
         for _ in 0..2 {
             one.send_file(2, &file);
@@ -225,84 +225,88 @@ fn a_file_that_is_there_already_is_not_sent_again() {
 #[test]
 fn a_transfer_goes_on_where_its_connection_broke_at_any_frame_and_within() {
     run(async {
-        let (mut one, mut two, mishaps) = through_proxy(quick(1), quick(2)).await;
-        let begin = encode_begin(1, &message_of(1, 2, 5, TestFile::of(1, 230).name())).unwrap().len();
-        let mut cuts = vec![Mishap::Cut(1), Mishap::Cut(begin / 2)];
+        let (mut one, mut two, faults) = through_proxy(fast_config(1), fast_config(2)).await;
+        let begin = encode_begin(1, &snapshot_message(1, 2, 5, TestFile::of(1, 230).name())).unwrap().len();
+        let mut cuts = vec![ProxyFault::Cut(1), ProxyFault::Cut(begin / 2)];
         // Four full pieces, and one of 30 bytes.
         for piece in 0..5 {
             let boundary = begin + piece * PIECE_FRAME;
             let length = if piece == 4 { PIECE_FRAME - 20 } else { PIECE_FRAME };
-            cuts.extend([0, 1, HEADER_LEN, HEADER_LEN + 3, length - 1].map(|within| Mishap::Cut(boundary + within)));
+            cuts.extend(
+                [0, 1, HEADER_LEN, HEADER_LEN + 3, length - 1].map(|within| ProxyFault::Cut(boundary + within)),
+            );
         }
-        let all_passed = Mishap::Cut(begin + 5 * PIECE_FRAME - 20);
+        let all_passed = ProxyFault::Cut(begin + 5 * PIECE_FRAME - 20);
         cuts.push(all_passed);
         for answer in 0..6 {
-            cuts.extend([1, HEADER_LEN, OFFSET_FRAME].map(|within| Mishap::CutAnswers(answer * OFFSET_FRAME + within)));
+            cuts.extend(
+                [1, HEADER_LEN, OFFSET_FRAME].map(|within| ProxyFault::CutAnswers(answer * OFFSET_FRAME + within)),
+            );
         }
-        cuts.push(Mishap::CutAnswers(6 * OFFSET_FRAME + 1));
+        cuts.push(ProxyFault::CutAnswers(6 * OFFSET_FRAME + 1));
         for (index, cut) in cuts.iter().enumerate() {
             let file = TestFile::of(index as u64 + 1, 230);
-            mishaps.add(*cut);
+            faults.add(*cut);
             one.send_file(2, &file);
             assert_eq!(one.sent().await, (2, index as u64 + 1, Ok(())), "{cut:?}");
             two.receives(1, &file).await;
             // If the last frame was lost, the receiver reports the snapshot again.
-            for event in two.more_about_snapshots() {
+            for event in two.take_snapshot_events() {
                 assert!(
                     matches!(event, NetworkEvent::SnapshotReceived { file: again, .. } if again.name() == file.name())
                 );
-                assert!(matches!(cut, Mishap::CutAnswers(_)) || *cut == all_passed, "{cut:?}");
+                assert!(matches!(cut, ProxyFault::CutAnswers(_)) || *cut == all_passed, "{cut:?}");
             }
-            assert_eq!(mishaps.connections(), 2, "{cut:?}");
+            assert_eq!(faults.connections(), 2, "{cut:?}");
         }
         // No byte was written twice.
         assert_eq!(two.store.written(), 230 * cuts.len() as u64);
-        assert_eq!(two.store.most_open(), 1);
+        assert_eq!(two.store.max_open_files(), 1);
     });
 }
 
 #[test]
-fn many_breaks_in_a_row_cost_only_what_was_under_way() {
+fn repeated_breaks_lose_only_the_data_in_transit() {
     run(async {
-        let (mut one, mut two, mishaps) = through_proxy(quick(1), quick(2)).await;
+        let (mut one, mut two, faults) = through_proxy(fast_config(1), fast_config(2)).await;
         let file = TestFile::of(7, 2000);
-        let begin = encode_begin(1, &message_of(1, 2, 5, file.name())).unwrap().len();
+        let begin = encode_begin(1, &snapshot_message(1, 2, 5, file.name())).unwrap().len();
         for cut in 0..30 {
-            mishaps.add(Mishap::Cut(begin + PIECE_FRAME + cut));
+            faults.add(ProxyFault::Cut(begin + PIECE_FRAME + cut));
         }
         one.send_file(2, &file);
         two.receives(1, &file).await;
         assert_eq!(one.sent().await, (2, 7, Ok(())));
-        assert_eq!((two.store.written(), mishaps.connections()), (2000, 31));
-        assert!(one.more_about_snapshots().is_empty() && two.more_about_snapshots().is_empty());
+        assert_eq!((two.store.written(), faults.connections()), (2000, 31));
+        assert!(one.take_snapshot_events().is_empty() && two.take_snapshot_events().is_empty());
     });
 }
 
 #[test]
 fn damage_on_the_way_is_noticed_wherever_it_is_and_never_delivered() {
     run(async {
-        let mut receiver = quick(2);
+        let mut receiver = fast_config(2);
         // With a damaged length, the receiver waits for data that never arrives.
         receiver.options.silence_timeout = Duration::from_millis(150);
-        let (mut one, mut two, mishaps) = through_proxy(quick(1), receiver).await;
-        let begin = encode_begin(1, &message_of(1, 2, 5, TestFile::of(1, 120).name())).unwrap().len();
-        let all = begin + 2 * PIECE_FRAME + HEADER_LEN + PIECE_FRONT_LEN + 20;
+        let (mut one, mut two, faults) = through_proxy(fast_config(1), receiver).await;
+        let begin = encode_begin(1, &snapshot_message(1, 2, 5, TestFile::of(1, 120).name())).unwrap().len();
+        let all = begin + 2 * PIECE_FRAME + HEADER_LEN + PIECE_HEADER_LEN + 20;
         for at in 0..all {
             let file = TestFile::of(at as u64 + 1, 120);
-            mishaps.add(Mishap::Flip(at, at as u32 % 8));
+            faults.add(ProxyFault::Flip(at, at as u32 % 8));
             one.send_file(2, &file);
             assert_eq!(one.sent().await, (2, at as u64 + 1, Ok(())), "byte {at}");
             two.receives(1, &file).await;
-            assert!(mishaps.connections() >= 2, "damage at byte {at} went unnoticed");
+            assert!(faults.connections() >= 2, "damage at byte {at} went unnoticed");
         }
-        assert!(two.more_about_snapshots().is_empty());
+        assert!(two.take_snapshot_events().is_empty());
     });
 }
 
 #[test]
-fn a_file_that_is_not_what_its_name_says_is_refused_with_the_reason() {
+fn a_file_with_a_wrong_checksum_or_length_fails_with_the_reason() {
     run(async {
-        let (mut one, mut two) = pair(quick(1), quick(2)).await;
+        let (mut one, mut two) = pair(fast_config(1), fast_config(2)).await;
         let right = TestFile::of(70, 500);
         let wrong = Arc::new(TestFile::new(*right.name(), TestFile::of(71, 500).bytes.clone()));
         one.send_file(2, &wrong);
@@ -314,26 +318,26 @@ fn a_file_that_is_not_what_its_name_says_is_refused_with_the_reason() {
         one.send_file(2, &short);
         let (_, _, outcome) = one.sent().await;
         assert!(outcome.as_ref().is_err_and(|reason| reason.contains("ends at 400")), "{outcome:?}");
-        assert!(two.more_about_snapshots().is_empty());
+        assert!(two.take_snapshot_events().is_empty());
     });
 }
 
 #[test]
-fn another_snapshot_takes_the_place_of_the_one_under_way_and_the_same_one_does_not() {
+fn only_a_different_snapshot_replaces_the_transfer_in_progress() {
     run(async {
-        let (mut one, mut two) = pair(quick(1), quick(2)).await;
+        let (mut one, mut two) = pair(fast_config(1), fast_config(2)).await;
         let (first, second) = (TestFile::of(70, 500), TestFile::of(80, 500));
-        two.store.hang(true);
+        two.store.block_writes(true);
         one.send_file(2, &first);
-        hanging(&two, 1).await;
-        // The same snapshot again is already being sent.
+        wait_for_blocked_writes(&two, 1).await;
+        // Sending the same snapshot again changes nothing: its transfer is in progress.
         one.send_file(2, &first);
         one.send_file(2, &second);
         one.send_file(2, &second);
         let (to, index, outcome) = one.sent().await;
         assert_eq!((to, index), (2, 70));
         assert!(outcome.is_err_and(|reason| reason.contains("index 80 takes its place")));
-        two.store.hang(false);
+        two.store.block_writes(false);
         // The first one may have been received completely.
         two.until("the second", |event| match event {
             NetworkEvent::SnapshotReceived { file, .. } if file.name() == second.name() => Some(()),
@@ -341,14 +345,14 @@ fn another_snapshot_takes_the_place_of_the_one_under_way_and_the_same_one_does_n
         })
         .await;
         assert_eq!(one.sent().await, (2, 80, Ok(())));
-        assert!(one.more_about_snapshots().is_empty());
-        assert_eq!(two.store.most_open(), 1);
+        assert!(one.take_snapshot_events().is_empty());
+        assert_eq!(two.store.max_open_files(), 1);
     });
 }
 
-async fn hanging(node: &Node, count: usize) {
-    soon("the disk's hanging", async {
-        while node.store.hanging() != count {
+async fn wait_for_blocked_writes(node: &Node, count: usize) {
+    with_deadline("the disk's hanging", async {
+        while node.store.blocked_writes() != count {
             tokio::task::yield_now().await;
         }
     })
@@ -356,46 +360,46 @@ async fn hanging(node: &Node, count: usize) {
 }
 
 #[test]
-fn a_leader_of_a_new_term_goes_on_with_the_file_under_way() {
+fn a_leader_in_a_new_term_continues_its_transfer() {
     run(async {
-        let (mut one, mut two) = pair(quick(1), quick(2)).await;
+        let (mut one, mut two) = pair(fast_config(1), fast_config(2)).await;
         let file = TestFile::of(70, 500);
-        two.store.hang(true);
-        one.send_file_in(2, 5, &file);
-        hanging(&two, 1).await;
-        one.send_file_in(2, 6, &file);
-        two.store.hang(false);
+        two.store.block_writes(true);
+        one.send_file_in_term(2, 5, &file);
+        wait_for_blocked_writes(&two, 1).await;
+        one.send_file_in_term(2, 6, &file);
+        two.store.block_writes(false);
         // The earlier message may already have been sent with the whole file.
-        let message = message_of(1, 2, 6, file.name());
+        let message = snapshot_message(1, 2, 6, file.name());
         two.until("the new message", |event| match event {
-            NetworkEvent::SnapshotReceived { message: came, .. } => (*came == message).then_some(()),
+            NetworkEvent::SnapshotReceived { message: received, .. } => (*received == message).then_some(()),
             _ => None,
         })
         .await;
         assert_eq!(one.sent().await, (2, 70, Ok(())));
-        assert!(one.more_about_snapshots().is_empty());
+        assert!(one.take_snapshot_events().is_empty());
         assert_eq!(two.store.written(), 500);
-        assert_eq!(two.store.most_open(), 1);
+        assert_eq!(two.store.max_open_files(), 1);
     });
 }
 
 #[test]
 fn a_snapshot_that_is_not_wanted_is_refused_with_the_reason() {
     run(async {
-        let (mut one, mut two) = pair(quick(1), quick(2)).await;
+        let (mut one, mut two) = pair(fast_config(1), fast_config(2)).await;
         let file = TestFile::of(70, 500);
         let unwanted = Refusal::new(RefusalCode::Formation, "node 2 is not formed");
-        two.gate.unwanted.borrow_mut().replace(unwanted);
+        two.gate.snapshot_refusal.borrow_mut().replace(unwanted);
         one.send_file(2, &file);
         let (_, _, outcome) = one.sent().await;
         assert!(outcome.is_err_and(|reason| reason == "node 2 refused it: node 2 is not formed"));
-        two.gate.unwanted.borrow_mut().take();
+        two.gate.snapshot_refusal.borrow_mut().take();
         two.store.fail("the disk is full");
         one.send_file(2, &file);
         let (_, _, outcome) = one.sent().await;
         assert!(outcome.is_err_and(|reason| reason.contains("the disk is full")));
-        assert!(two.more_about_snapshots().is_empty() && two.store.is_empty());
-        assert!(one.network.connected(2) && two.network.connected(1));
+        assert!(two.take_snapshot_events().is_empty() && two.store.is_empty());
+        assert!(one.network.is_connected(2) && two.network.is_connected(1));
     });
 }
 
@@ -403,9 +407,9 @@ fn a_snapshot_that_is_not_wanted_is_refused_with_the_reason() {
 #[test]
 fn a_snapshot_that_cannot_be_stored_is_sent_again_after_a_pause_only() {
     run(async {
-        let mut one = quick(1);
+        let mut one = fast_config(1);
         one.options.redial_max = Duration::from_millis(400);
-        let (mut one, two) = pair(one, quick(2)).await;
+        let (mut one, two) = pair(one, fast_config(2)).await;
         two.store.fail("the disk is full");
         let begin = Instant::now();
         one.send_file(2, &TestFile::of(70, 500));
@@ -415,14 +419,14 @@ fn a_snapshot_that_cannot_be_stored_is_sent_again_after_a_pause_only() {
 }
 
 #[test]
-fn a_disk_that_fails_in_the_middle_ends_it_with_the_reason() {
+fn a_disk_failure_during_a_transfer_ends_it_with_the_reason() {
     run(async {
-        let (mut one, two) = pair(quick(1), quick(2)).await;
-        two.store.hang(true);
+        let (mut one, two) = pair(fast_config(1), fast_config(2)).await;
+        two.store.block_writes(true);
         one.send_file(2, &TestFile::of(70, 500));
-        hanging(&two, 1).await;
+        wait_for_blocked_writes(&two, 1).await;
         two.store.fail("the disk is full");
-        two.store.hang(false);
+        two.store.block_writes(false);
         let (_, _, outcome) = one.sent().await;
         assert!(outcome.is_err_and(|reason| reason.contains("the disk is full")));
     });
@@ -431,18 +435,18 @@ fn a_disk_that_fails_in_the_middle_ends_it_with_the_reason() {
 #[test]
 fn a_refused_peer_can_send_no_snapshot() {
     run(async {
-        let one = quick(1).node();
+        let one = fast_config(1).node();
         let snapshot = |hello| Hello { role: Role::Snapshot, ..hello };
         for (theirs, code) in [
             (snapshot(Hello { cluster: "other".into(), ..hello(2, 1, 1) }), RefusalCode::Cluster),
             (snapshot(hello(2, 3, 1)), RefusalCode::WrongNode),
             (snapshot(hello(1, 1, 1)), RefusalCode::SelfConnection),
         ] {
-            let (_, kind, body) = ByHand::handshake_with(&one, theirs).await;
+            let (_, kind, body) = RawConnection::handshake_with(&one, theirs).await;
             assert_eq!((kind, decode_refusal(&body).unwrap().code), (FrameKind::Refuse, code));
         }
         one.gate.refused.borrow_mut().push(2);
-        let (_, kind, body) = ByHand::handshake_with(&one, snapshot(hello(2, 1, 1))).await;
+        let (_, kind, body) = RawConnection::handshake_with(&one, snapshot(hello(2, 1, 1))).await;
         assert_eq!((kind, decode_refusal(&body).unwrap().code), (FrameKind::Refuse, RefusalCode::NotAMember));
     });
 }
@@ -450,7 +454,7 @@ fn a_refused_peer_can_send_no_snapshot() {
 #[test]
 fn a_refused_sender_gets_the_reason() {
     run(async {
-        let (mut one, two) = (quick(1).node(), Start { cluster: "other", ..quick(2) }.node());
+        let (mut one, two) = (fast_config(1).node(), NodeConfig { cluster: "other", ..fast_config(2) }.node());
         one.network.set_peer(2, &two.address());
         one.send_file(2, &TestFile::of(70, 500));
         let (_, _, outcome) = one.sent().await;
@@ -462,10 +466,10 @@ fn a_refused_sender_gets_the_reason() {
 fn an_acceptor_that_knows_no_snapshots_is_refused_by_the_sender() {
     run(async {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut one = quick(1).node();
+        let mut one = fast_config(1).node();
         one.network.set_peer(2, &listener.local_addr().unwrap().to_string());
         one.send_file(2, &TestFile::of(70, 500));
-        let mut peer = ByHand::answer(&listener, Role::Snapshot, Role::Peer).await;
+        let mut peer = RawConnection::answer(&listener, Role::Snapshot, Role::Peer).await;
         let (kind, body) = peer.read_frame(HANDSHAKE_FORMAT).await;
         assert_eq!((kind, decode_refusal(&body).unwrap().code), (FrameKind::Refuse, RefusalCode::Role));
         let (_, _, outcome) = one.sent().await;
@@ -474,54 +478,54 @@ fn an_acceptor_that_knows_no_snapshots_is_refused_by_the_sender() {
 }
 
 #[test]
-fn a_snapshot_that_does_not_get_on_is_given_up_with_what_was_in_its_way() {
+fn a_transfer_without_progress_fails_with_its_last_error() {
     run(async {
-        let mut start = quick(1);
+        let mut start = fast_config(1);
         start.options.snapshot_progress_timeout = Duration::from_millis(500);
         let mut one = start.node();
         let file = TestFile::of(70, 500);
         // No process listens there.
-        let nowhere = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        one.network.set_peer(2, &nowhere.to_string());
+        let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        one.network.set_peer(2, &closed_port.to_string());
         one.send_file(2, &file);
         let (_, _, outcome) = one.sent().await;
         let reason = outcome.err().unwrap();
-        assert!(reason.contains("500ms") && reason.contains(&nowhere.to_string()), "{reason}");
+        assert!(reason.contains("500ms") && reason.contains(&closed_port.to_string()), "{reason}");
         // The listener accepts the connection and reads, but never answers.
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         one.network.set_peer(2, &listener.local_addr().unwrap().to_string());
         one.send_file(2, &file);
-        let _silent = ByHand::answer(&listener, Role::Snapshot, Role::Snapshot).await;
+        let _silent = RawConnection::answer(&listener, Role::Snapshot, Role::Snapshot).await;
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("500ms")));
         // No address of node 9 is known.
         one.send_file(9, &file);
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("no address of node 9")));
-        assert!(one.more_about_snapshots().is_empty());
+        assert!(one.take_snapshot_events().is_empty());
     });
 }
 
 #[test]
 fn a_connection_that_hangs_is_replaced_by_another_one() {
     run(async {
-        let (mut start, mut other) = (quick(1), quick(2));
+        let (mut start, mut other) = (fast_config(1), fast_config(2));
         start.options.silence_timeout = Duration::from_millis(200);
         // Only the sender detects the stalled connection.
         other.options.silence_timeout = DEADLINE * 3;
-        let (mut one, mut two, mishaps) = through_proxy(start, other).await;
+        let (mut one, mut two, faults) = through_proxy(start, other).await;
         let file = TestFile::of(70, 500);
-        mishaps.add(Mishap::Stall(250));
+        faults.add(ProxyFault::Stall(250));
         one.send_file(2, &file);
         two.receives(1, &file).await;
         assert_eq!(one.sent().await, (2, 70, Ok(())));
-        assert!(mishaps.connections() >= 2);
+        assert!(faults.connections() >= 2);
         assert_eq!(two.store.written(), 500);
     });
 }
 
 #[test]
-fn a_receiver_that_takes_its_time_is_waited_for() {
+fn the_sender_waits_for_a_slow_receiver() {
     run(async {
-        let (mut start, mut other) = (quick(1), quick(2));
+        let (mut start, mut other) = (fast_config(1), fast_config(2));
         for options in [&mut start.options, &mut other.options] {
             options.silence_timeout = Duration::from_millis(600);
             options.snapshot_progress_timeout = Duration::from_secs(1);
@@ -529,38 +533,38 @@ fn a_receiver_that_takes_its_time_is_waited_for() {
         }
         let (mut one, mut two) = pair(start, other).await;
         let file = TestFile::of(70, 24 << 20); // more than the system's buffers take
-        two.store.hang(true);
+        two.store.block_writes(true);
         one.send_file(2, &file);
-        hanging(&two, 1).await;
+        wait_for_blocked_writes(&two, 1).await;
         // Longer than every timeout.
         tokio::time::sleep(Duration::from_secs(2)).await;
-        two.store.hang(false);
+        two.store.block_writes(false);
         two.receives(1, &file).await;
         assert_eq!(one.sent().await, (2, 70, Ok(())));
-        assert_eq!(two.store.begun(), 1, "its connection has lasted");
+        assert_eq!(two.store.transfers_begun(), 1, "its connection has lasted");
     });
 }
 
 #[test]
-fn each_snapshot_ends_once_however_it_ends() {
+fn the_outcome_of_each_transfer_is_reported_once() {
     run(async {
-        let (mut one, two) = pair(quick(1), quick(2)).await;
+        let (mut one, two) = pair(fast_config(1), fast_config(2)).await;
         let file = TestFile::of(70, 500);
-        two.store.hang(true);
+        two.store.block_writes(true);
         one.send_file(2, &file);
-        hanging(&two, 1).await;
+        wait_for_blocked_writes(&two, 1).await;
         one.network.remove_peer(2);
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("removed")));
         one.network.set_peer(2, &two.address());
         one.send_file(2, &file);
-        soon("the peers' hanging up", one.network.disconnect()).await;
+        with_deadline("the peers' hanging up", one.network.disconnect()).await;
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("closes")));
         one.send_file(2, &file);
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("closes")));
         one.network.shutdown();
         one.send_file(2, &file);
-        two.store.hang(false);
-        assert!(one.more_about_snapshots().is_empty());
+        two.store.block_writes(false);
+        assert!(one.take_snapshot_events().is_empty());
         one.stop().await;
         two.stop().await;
     });
@@ -569,15 +573,15 @@ fn each_snapshot_ends_once_however_it_ends() {
 #[test]
 fn a_removed_peers_snapshot_is_not_accepted() {
     run(async {
-        let (mut one, mut two) = pair(quick(1), quick(2)).await;
-        two.store.hang(true);
+        let (mut one, mut two) = pair(fast_config(1), fast_config(2)).await;
+        two.store.block_writes(true);
         one.send_file(2, &TestFile::of(70, 500));
-        hanging(&two, 1).await;
+        wait_for_blocked_writes(&two, 1).await;
         two.gate.refused.borrow_mut().push(1);
         two.network.remove_peer(1);
-        two.store.hang(false);
+        two.store.block_writes(false);
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("not a member")));
-        assert!(two.more_about_snapshots().is_empty());
+        assert!(two.take_snapshot_events().is_empty());
     });
 }
 
@@ -586,14 +590,14 @@ fn nothing_is_sent_faster_than_the_rate() {
     run(async {
         let rate = 400_000;
         let start = |id| {
-            let mut start = Start::new(id);
+            let mut start = NodeConfig::new(id);
             start.options.snapshot_bytes_per_s = rate;
             start
         };
         let (mut one, mut two, mut three) = (start(1).node(), start(2).node(), start(3).node());
         one.network.set_peer(2, &two.address());
         one.network.set_peer(3, &three.address());
-        let (file, begun) = (TestFile::of(70, 100_000), Instant::now());
+        let (file, started_at) = (TestFile::of(70, 100_000), Instant::now());
         // Both transfers share one rate.
         one.send_file(2, &file);
         one.send_file(3, &file);
@@ -601,22 +605,22 @@ fn nothing_is_sent_faster_than_the_rate() {
         three.receives(1, &file).await;
         // The burst of 50 ms comes first, and the last pieces are sent at the beginning of their time.
         let least = (200_000.0 - 2.0 * rate as f64 / 16.0) / rate as f64 - 0.05;
-        assert!(begun.elapsed().as_secs_f64() >= least, "{:?} is less than {least} s", begun.elapsed());
+        assert!(started_at.elapsed().as_secs_f64() >= least, "{:?} is less than {least} s", started_at.elapsed());
     });
 }
 
 #[test]
 fn ordinary_messages_go_on_while_a_large_file_is_sent() {
     run(async {
-        let mut start = quick(1);
+        let mut start = fast_config(1);
         start.options.snapshot_piece_bytes = PIECE_BYTES_MAX;
-        let (mut one, mut two) = pair(start, quick(2)).await;
+        let (mut one, mut two) = pair(start, fast_config(2)).await;
         let file = TestFile::of(70, 24 << 20);
         one.send_file(2, &file);
         let mut took = Vec::new();
         let mut is_sent = false;
         while !is_sent {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             one.send_now(2, took.len() as u64);
             two.raft(1, 1).await;
             two.send_now(1, took.len() as u64);
@@ -630,7 +634,7 @@ fn ordinary_messages_go_on_while_a_large_file_is_sent() {
                 _ => None,
             })
             .await;
-            took.push(begun.elapsed());
+            took.push(started_at.elapsed());
         }
         took.sort_unstable();
         let (median, longest) = (took[took.len() / 2], took[took.len() - 1]);
@@ -643,11 +647,11 @@ fn ordinary_messages_go_on_while_a_large_file_is_sent() {
 #[test]
 fn a_sender_that_breaks_the_protocol_is_refused_and_costs_little() {
     run(async {
-        let (mut one, mut two) = pair(quick(1), quick(2)).await;
+        let (mut one, mut two) = pair(fast_config(1), fast_config(2)).await;
         let name = *TestFile::of(70, 500).name();
         let begin = |message: &Message| encode_begin(1, message).unwrap();
-        let good = message_of(3, 1, 5, &name);
-        let renamed = |name: SnapshotName| message_of(3, 1, 5, &name);
+        let good = snapshot_message(3, 1, 5, &name);
+        let renamed = |name: SnapshotName| snapshot_message(3, 1, 5, &name);
         let mut contradictory = good.clone();
         contradictory.snapshot.get_or_insert_default().metadata.get_or_insert_default().index = 71;
         let mut huge = begin(&good);
@@ -677,7 +681,7 @@ fn a_sender_that_breaks_the_protocol_is_refused_and_costs_little() {
             (b"GET / HTTP/1.1\r\n\r\n".to_vec(), RefusalCode::Malformed, "announced"),
         ];
         for (bytes, code, expected) in beginnings {
-            let mut sender = ByHand::for_snapshot(&one, 3).await;
+            let mut sender = RawConnection::for_snapshot(&one, 3).await;
             sender.send_frame(&bytes).await;
             let refusal = sender.refused().await;
             assert!(refusal.code == code && refusal.reason.contains(expected), "{refusal:?} instead of {expected}");
@@ -688,9 +692,9 @@ fn a_sender_that_breaks_the_protocol_is_refused_and_costs_little() {
         let mut other_group = data(0, b"some");
         other_group[6] = 2;
         let mut damaged = data(0, b"some");
-        damaged[HEADER_LEN + PIECE_FRONT_LEN] ^= 1;
+        damaged[HEADER_LEN + PIECE_HEADER_LEN] ^= 1;
         let mut empty = data(0, b"");
-        empty.truncate(HEADER_LEN + PIECE_FRONT_LEN);
+        empty.truncate(HEADER_LEN + PIECE_HEADER_LEN);
         let pieces = [
             (huge, "1048576"),
             (other_group, "SnapshotData"),
@@ -704,7 +708,7 @@ fn a_sender_that_breaks_the_protocol_is_refused_and_costs_little() {
             (vec![0; 200], "version 0"),
         ];
         for (bytes, expected) in pieces {
-            let mut sender = ByHand::begin(&one, 3, &name).await;
+            let mut sender = RawConnection::begin(&one, 3, &name).await;
             assert_eq!(sender.offset().await, 0);
             sender.send_frame(&bytes).await;
             let refusal = sender.refused().await;
@@ -713,11 +717,11 @@ fn a_sender_that_breaks_the_protocol_is_refused_and_costs_little() {
         }
         assert!(one.store.is_empty() && one.store.written() == 0);
         // With a whole file of random data, the checksum is wrong at the end.
-        let mut sender = ByHand::begin(&one, 3, &name).await;
+        let mut sender = RawConnection::begin(&one, 3, &name).await;
         assert_eq!(sender.offset().await, 0);
         sender.send_frame(&data(0, &[7; 500])).await;
         assert!(sender.refused().await.reason.contains("it is damaged"));
-        assert!(one.more_about_snapshots().is_empty());
+        assert!(one.take_snapshot_events().is_empty());
         two.send_now(1, 1);
         assert_eq!(one.raft(2, 1).await[0].index, 1);
     });
@@ -726,21 +730,21 @@ fn a_sender_that_breaks_the_protocol_is_refused_and_costs_little() {
 #[test]
 fn a_silent_or_slow_sender_is_dropped() {
     run(async {
-        let mut start = quick(1);
+        let mut start = fast_config(1);
         start.options.silence_timeout = Duration::from_millis(300);
         let one = start.node();
         let name = *TestFile::of(70, 500).name();
-        let begin = encode_begin(1, &message_of(2, 1, 5, &name)).unwrap();
-        let mut silent = ByHand::for_snapshot(&one, 2).await;
+        let begin = encode_begin(1, &snapshot_message(2, 1, 5, &name)).unwrap();
+        let mut silent = RawConnection::for_snapshot(&one, 2).await;
         assert!(silent.ended().await.is_empty());
-        let mut half = ByHand::for_snapshot(&one, 2).await;
+        let mut half = RawConnection::for_snapshot(&one, 2).await;
         half.send_frame(&begin[..begin.len() - 1]).await;
         assert!(half.ended().await.is_empty());
-        let mut idle = ByHand::begin(&one, 2, &name).await;
+        let mut idle = RawConnection::begin(&one, 2, &name).await;
         assert_eq!(idle.offset().await, 0);
         assert!(idle.ended().await.is_empty());
         // A frame that arrives byte by byte does not extend the timeout.
-        let mut slow = ByHand::begin(&one, 2, &name).await;
+        let mut slow = RawConnection::begin(&one, 2, &name).await;
         assert_eq!(slow.offset().await, 0);
         let frame = encode_data(1, 0, &[1; 100]).unwrap();
         let mut taken = 0;
@@ -756,62 +760,62 @@ fn a_silent_or_slow_sender_is_dropped() {
 #[test]
 fn a_newer_connection_of_the_same_peer_replaces_a_half_dead_one() {
     run(async {
-        let mut one = quick(1).node();
+        let mut one = fast_config(1).node();
         let file = TestFile::of(70, 500);
-        let mut first = ByHand::begin(&one, 2, file.name()).await;
+        let mut first = RawConnection::begin(&one, 2, file.name()).await;
         assert_eq!(first.offset().await, 0);
         first.send_frame(&encode_data(1, 0, &file.bytes[..200]).unwrap()).await;
         assert_eq!(first.offset().await, 200);
-        one.store.hang(true);
+        one.store.block_writes(true);
         first.send_frame(&encode_data(1, 200, &file.bytes[200..300]).unwrap()).await;
-        hanging(&one, 1).await;
+        wait_for_blocked_writes(&one, 1).await;
         // The piece that is being written is completed, then the transfer continues after it.
-        let mut second = ByHand::begin(&one, 2, file.name()).await;
+        let mut second = RawConnection::begin(&one, 2, file.name()).await;
         first.ended().await;
-        one.store.hang(false);
+        one.store.block_writes(false);
         assert_eq!(second.offset().await, 300);
         second.send_frame(&encode_data(1, 300, &file.bytes[300..]).unwrap()).await;
         assert_eq!(second.offset().await, 500);
         assert_eq!(second.read_frame(PROTOCOL_VERSION).await, (FrameKind::SnapshotDone, vec![]));
         one.receives(2, &file).await;
-        assert_eq!((one.store.most_open(), one.store.written()), (1, 500));
+        assert_eq!((one.store.max_open_files(), one.store.written()), (1, 500));
     });
 }
 
 #[test]
 fn the_leader_of_the_later_term_sends_its_snapshot() {
     run(async {
-        let one = quick(1).node();
+        let one = fast_config(1).node();
         let file = TestFile::of(70, 500);
-        let mut leader = ByHand::for_snapshot(&one, 2).await;
-        leader.send_frame(&encode_begin(1, &message_of(2, 1, 8, file.name())).unwrap()).await;
+        let mut leader = RawConnection::for_snapshot(&one, 2).await;
+        leader.send_frame(&encode_begin(1, &snapshot_message(2, 1, 8, file.name())).unwrap()).await;
         assert_eq!(leader.offset().await, 0);
-        let mut former = ByHand::for_snapshot(&one, 3).await;
-        former.send_frame(&encode_begin(1, &message_of(3, 1, 7, file.name())).unwrap()).await;
+        let mut former = RawConnection::for_snapshot(&one, 3).await;
+        former.send_frame(&encode_begin(1, &snapshot_message(3, 1, 7, file.name())).unwrap()).await;
         let refusal = former.refused().await;
         assert!(refusal.code == RefusalCode::Snapshot && refusal.reason.contains("node 2"), "{refusal:?}");
-        let mut next = ByHand::for_snapshot(&one, 3).await;
-        next.send_frame(&encode_begin(1, &message_of(3, 1, 9, file.name())).unwrap()).await;
+        let mut next = RawConnection::for_snapshot(&one, 3).await;
+        next.send_frame(&encode_begin(1, &snapshot_message(3, 1, 9, file.name())).unwrap()).await;
         assert_eq!(next.offset().await, 0);
         leader.ended().await;
-        assert_eq!(one.store.most_open(), 1);
+        assert_eq!(one.store.max_open_files(), 1);
     });
 }
 
 #[test]
 fn snapshots_of_many_groups_take_turns() {
     run(async {
-        let (mut one, mut two) = pair(quick(1), quick(2)).await;
+        let (mut one, mut two) = pair(fast_config(1), fast_config(2)).await;
         for group in 2..=21 {
             let file = TestFile::in_group(group, 70, 5_000);
-            let message = message_of(1, 2, 5, file.name());
+            let message = snapshot_message(1, 2, 5, file.name());
             one.network.send_snapshot(2, group, &message, file as Arc<dyn SnapshotFile>);
         }
         let mut groups = BTreeSet::new();
         while groups.len() < 20 {
             groups.insert(two.received().await.1);
         }
-        assert!(two.store.most_open() <= 2, "{} at once", two.store.most_open());
+        assert!(two.store.max_open_files() <= 2, "{} at once", two.store.max_open_files());
         assert_eq!(two.store.written(), 20 * 5_000);
     });
 }
@@ -819,18 +823,18 @@ fn snapshots_of_many_groups_take_turns() {
 #[test]
 fn connections_for_snapshots_are_bounded_for_each_peer() {
     run(async {
-        let mut start = quick(1);
+        let mut start = fast_config(1);
         start.options.inbound_per_peer_max = 2;
         let one = start.node();
         let mut connections = Vec::new();
         for _ in 0..10 {
-            connections.push(ByHand::for_snapshot(&one, 2).await);
+            connections.push(RawConnection::for_snapshot(&one, 2).await);
         }
         for connection in &mut connections[..8] {
             connection.ended().await;
         }
         let mut last = connections.pop().unwrap();
-        last.send_frame(&encode_begin(1, &message_of(2, 1, 5, TestFile::of(70, 500).name())).unwrap()).await;
+        last.send_frame(&encode_begin(1, &snapshot_message(2, 1, 5, TestFile::of(70, 500).name())).unwrap()).await;
         assert_eq!(last.offset().await, 0);
     });
 }
@@ -838,7 +842,7 @@ fn connections_for_snapshots_are_bounded_for_each_peer() {
 #[test]
 fn a_receiver_that_breaks_the_protocol_does_no_harm() {
     run(async {
-        let mut start = quick(1);
+        let mut start = fast_config(1);
         start.options.snapshot_progress_timeout = Duration::from_millis(500);
         let mut one = start.node();
         let file = TestFile::of(70, 500);
@@ -859,7 +863,7 @@ fn a_receiver_that_breaks_the_protocol_does_no_harm() {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             one.network.set_peer(2, &listener.local_addr().unwrap().to_string());
             one.send_file(2, &file);
-            let mut answered = ByHand::answer(&listener, Role::Snapshot, Role::Snapshot).await;
+            let mut answered = RawConnection::answer(&listener, Role::Snapshot, Role::Snapshot).await;
             answered.read_frame(HANDSHAKE_FORMAT).await;
             let (kind, body) = answered.read_frame(PROTOCOL_VERSION).await;
             assert_eq!(kind, FrameKind::SnapshotBegin);
@@ -877,15 +881,15 @@ fn a_receiver_that_breaks_the_protocol_does_no_harm() {
 #[test]
 fn a_message_that_names_another_file_is_not_sent() {
     run(async {
-        let mut one = quick(1).node();
+        let mut one = fast_config(1).node();
         let (file, other) = (TestFile::of(70, 500), TestFile::of(71, 500));
-        let message = message_of(1, 2, 5, other.name());
+        let message = snapshot_message(1, 2, 5, other.name());
         one.network.send_snapshot(2, 1, &message, Arc::clone(&file) as Arc<dyn SnapshotFile>);
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("another file")));
         one.network.send_snapshot(2, 1, &Message::default(), Arc::clone(&file) as Arc<dyn SnapshotFile>);
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("not a MsgSnapshot")));
-        let long = Message { context: vec![0; BEGIN_BYTES_MAX], ..message_of(1, 2, 5, file.name()) };
-        let two = quick(2).node();
+        let long = Message { context: vec![0; BEGIN_BYTES_MAX], ..snapshot_message(1, 2, 5, file.name()) };
+        let two = fast_config(2).node();
         one.network.set_peer(2, &two.address());
         one.network.send_snapshot(2, 1, &long, file as Arc<dyn SnapshotFile>);
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("65536")));
@@ -893,10 +897,10 @@ fn a_message_that_names_another_file_is_not_sent() {
 }
 
 /// Two nodes, of which only the second can dial the other.
-async fn one_way(one: Start, two: Start) -> (Node, Node) {
+async fn one_way(one: NodeConfig, two: NodeConfig) -> (Node, Node) {
     let (mut one, mut two) = (one.node(), two.node());
-    let nowhere = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    one.network.set_peer(2, &nowhere.to_string());
+    let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    one.network.set_peer(2, &closed_port.to_string());
     two.network.set_peer(1, &one.address());
     one.up(2).await;
     two.up(1).await;
@@ -904,44 +908,44 @@ async fn one_way(one: Start, two: Start) -> (Node, Node) {
 }
 
 #[test]
-fn a_receiver_that_cannot_be_dialled_calls_for_its_snapshot() {
+fn a_receiver_that_cannot_be_dialled_dials_the_sender() {
     run(async {
-        let (mut one, mut two) = one_way(quick(1), quick(2)).await;
+        let (mut one, mut two) = one_way(fast_config(1), fast_config(2)).await;
         for (index, bytes) in [(70, 500), (71, 3 * PIECE_BYTES_MAX)] {
             let file = TestFile::of(index, bytes);
             one.send_file(2, &file);
             two.receives(1, &file).await;
             assert_eq!(one.sent().await, (2, index, Ok(())));
         }
-        assert!(one.network.connected(2) && two.network.connected(1), "its route stays");
+        assert!(one.network.is_connected(2) && two.network.is_connected(1), "its route stays");
     });
 }
 
 #[test]
-fn a_call_for_no_snapshot_ends_with_the_reason() {
+fn a_reverse_connection_without_a_pending_snapshot_is_refused() {
     run(async {
-        let (one, _two) = pair(quick(1), quick(2)).await;
-        let mut hand = ByHand::for_snapshot(&one, 2).await;
-        hand.send_frame(&encode_wait(0)).await;
-        let refusal = hand.refused().await;
+        let (one, _two) = pair(fast_config(1), fast_config(2)).await;
+        let mut dialer = RawConnection::for_snapshot(&one, 2).await;
+        dialer.send_frame(&encode_wait(0)).await;
+        let refusal = dialer.refused().await;
         assert!(refusal.reason.contains("no snapshot for node 2"), "{refusal}");
     });
 }
 
 #[test]
-fn a_node_that_no_peer_can_dial_knows_so_after_a_while_and_until_one_has() {
+fn a_node_counts_as_unreachable_until_a_peer_dials_it() {
     run(async {
-        let hasty = |id| {
-            let mut start = quick(id);
-            start.options.out_of_reach_after = Duration::ZERO;
+        let without_delay = |id| {
+            let mut start = fast_config(id);
+            start.options.unreachable_after = Duration::ZERO;
             start
         };
-        let (mut one, two) = one_way(hasty(1), hasty(2)).await;
-        assert!(two.network.is_out_of_reach());
-        assert!(!one.network.is_out_of_reach(), "it was dialled, and that it cannot dial is another matter");
-        one.network.learn_address(2, Source::Itself, &two.address());
-        soon("dialled", async {
-            while two.network.is_out_of_reach() {
+        let (mut one, two) = one_way(without_delay(1), without_delay(2)).await;
+        assert!(two.network.is_unreachable());
+        assert!(!one.network.is_unreachable(), "it was dialled, and that it cannot dial is another matter");
+        one.network.learn_address(2, Source::Advertised, &two.address());
+        with_deadline("dialled", async {
+            while two.network.is_unreachable() {
                 tokio::task::yield_now().await;
             }
         })

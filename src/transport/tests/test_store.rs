@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::{Condvar, Mutex};
 
 use crate::storage::snapshot::{
-    Form, Head, SnapshotFile, SnapshotName, SnapshotReceiver, SnapshotStore, SnapshotWriter,
+    Head, SnapshotFile, SnapshotForm, SnapshotName, SnapshotReceiver, SnapshotStore, SnapshotWriter,
 };
 use crate::storage::StorageError;
 
@@ -15,18 +15,18 @@ pub struct TestStore(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    kept: Mutex<Kept>,
-    freed: Condvar,
+    state: Mutex<State>,
+    unblocked: Condvar,
 }
 
 #[derive(Default)]
-struct Kept {
-    parts: BTreeMap<SnapshotName, Vec<u8>>,
-    whole: BTreeMap<SnapshotName, Arc<TestFile>>,
+struct State {
+    partial_files: BTreeMap<SnapshotName, Vec<u8>>,
+    complete_files: BTreeMap<SnapshotName, Arc<TestFile>>,
     /// If set, every operation fails with this reason.
     failure: Option<String>,
     /// Whether writes block.
-    hangs: bool,
+    is_blocked: bool,
     /// The number of blocked writes.
     hanging: usize,
     /// How many times a transfer has begun or continued.
@@ -40,35 +40,35 @@ struct Kept {
 
 impl TestStore {
     pub fn fail(&self, reason: &str) {
-        self.0.kept.lock().failure = Some(reason.into());
+        self.0.state.lock().failure = Some(reason.into());
     }
 
     /// Blocks all writes until it is called with `false`.
-    pub fn hang(&self, hangs: bool) {
-        self.0.kept.lock().hangs = hangs;
-        self.0.freed.notify_all();
+    pub fn block_writes(&self, is_blocked: bool) {
+        self.0.state.lock().is_blocked = is_blocked;
+        self.0.unblocked.notify_all();
     }
 
-    pub fn hanging(&self) -> usize {
-        self.0.kept.lock().hanging
+    pub fn blocked_writes(&self) -> usize {
+        self.0.state.lock().hanging
     }
 
-    pub fn begun(&self) -> usize {
-        self.0.kept.lock().begun
+    pub fn transfers_begun(&self) -> usize {
+        self.0.state.lock().begun
     }
 
-    pub fn most_open(&self) -> usize {
-        self.0.kept.lock().most_open
+    pub fn max_open_files(&self) -> usize {
+        self.0.state.lock().most_open
     }
 
     pub fn written(&self) -> u64 {
-        self.0.kept.lock().written
+        self.0.state.lock().written
     }
 
     /// Whether there is no file, not even a partial one.
     pub fn is_empty(&self) -> bool {
-        let kept = self.0.kept.lock();
-        kept.whole.is_empty() && kept.parts.values().all(Vec::is_empty)
+        let state = self.0.state.lock();
+        state.complete_files.is_empty() && state.partial_files.values().all(Vec::is_empty)
     }
 }
 
@@ -82,20 +82,20 @@ impl SnapshotStore for TestStore {
     }
 
     fn receive(&self, name: &SnapshotName) -> Result<Box<dyn SnapshotReceiver>, StorageError> {
-        let mut kept = self.0.kept.lock();
-        if let Some(reason) = &kept.failure {
+        let mut state = self.0.state.lock();
+        if let Some(reason) = &state.failure {
             return Err(failed(reason.clone()));
         }
-        kept.begun += 1;
-        kept.open += 1;
-        kept.most_open = kept.most_open.max(kept.open);
-        let whole = kept.whole.get(name).map(|file| file.bytes.clone());
-        let bytes = whole.or_else(|| kept.parts.remove(name)).unwrap_or_default();
-        Ok(Box::new(Receiver { store: self.clone(), name: *name, bytes, is_whole: false }))
+        state.begun += 1;
+        state.open += 1;
+        state.most_open = state.most_open.max(state.open);
+        let whole = state.complete_files.get(name).map(|file| file.bytes.clone());
+        let bytes = whole.or_else(|| state.partial_files.remove(name)).unwrap_or_default();
+        Ok(Box::new(Receiver { store: self.clone(), name: *name, bytes, is_finished: false }))
     }
 
     fn open(&self, name: &SnapshotName) -> Result<Arc<dyn SnapshotFile>, StorageError> {
-        let file = self.0.kept.lock().whole.get(name).cloned();
+        let file = self.0.state.lock().complete_files.get(name).cloned();
         file.map(|file| file as Arc<dyn SnapshotFile>).ok_or_else(|| failed("it is not there"))
     }
 
@@ -108,7 +108,7 @@ struct Receiver {
     store: TestStore,
     name: SnapshotName,
     bytes: Vec<u8>,
-    is_whole: bool,
+    is_finished: bool,
 }
 
 impl SnapshotReceiver for Receiver {
@@ -117,38 +117,38 @@ impl SnapshotReceiver for Receiver {
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        let mut kept = self.store.0.kept.lock();
-        kept.hanging += 1;
-        while kept.hangs {
-            self.store.0.freed.wait(&mut kept);
+        let mut state = self.store.0.state.lock();
+        state.hanging += 1;
+        while state.is_blocked {
+            self.store.0.unblocked.wait(&mut state);
         }
-        kept.hanging -= 1;
-        if let Some(reason) = &kept.failure {
+        state.hanging -= 1;
+        if let Some(reason) = &state.failure {
             return Err(failed(reason.clone()));
         }
-        kept.written += bytes.len() as u64;
+        state.written += bytes.len() as u64;
         self.bytes.extend_from_slice(bytes);
         Ok(())
     }
 
     fn finish(mut self: Box<Self>) -> Result<Arc<dyn SnapshotFile>, StorageError> {
-        self.is_whole = true;
+        self.is_finished = true;
         let bytes = std::mem::take(&mut self.bytes);
         if bytes.len() as u64 != self.name.bytes || crc32fast::hash(&bytes) != self.name.checksum {
             return Err(failed("it is damaged"));
         }
         let file = Arc::new(TestFile::new(self.name, bytes));
-        self.store.0.kept.lock().whole.insert(self.name, Arc::clone(&file));
+        self.store.0.state.lock().complete_files.insert(self.name, Arc::clone(&file));
         Ok(file)
     }
 }
 
 impl Drop for Receiver {
     fn drop(&mut self) {
-        let mut kept = self.store.0.kept.lock();
-        kept.open -= 1;
-        if !self.is_whole {
-            kept.parts.insert(self.name, std::mem::take(&mut self.bytes));
+        let mut state = self.store.0.state.lock();
+        state.open -= 1;
+        if !self.is_finished {
+            state.partial_files.insert(self.name, std::mem::take(&mut self.bytes));
         }
     }
 }
@@ -168,7 +168,7 @@ impl std::fmt::Debug for TestFile {
 impl TestFile {
     pub fn new(name: SnapshotName, bytes: Vec<u8>) -> Self {
         let SnapshotName { group, index, term, .. } = name;
-        Self { name, head: Head { group, index, term, form: Form::Bytes, meta: Vec::new() }, bytes }
+        Self { name, head: Head { group, index, term, form: SnapshotForm::Bytes, meta: Vec::new() }, bytes }
     }
 
     /// A file with a correct name, for this index in term 3 of group 1.
@@ -176,7 +176,7 @@ impl TestFile {
         Self::in_group(1, index, bytes)
     }
 
-    /// The same for another group.
+    /// Like [`Self::of`], for any group.
     pub fn in_group(group: u64, index: u64, bytes: usize) -> Arc<Self> {
         let mut next = index as u32;
         let bytes: Vec<u8> = std::iter::repeat_with(|| {

@@ -10,7 +10,7 @@ use crate::transport::handshake::{Refusal, RefusalCode, Role};
 use crate::transport::wire::printable;
 
 /// A URI name with this prefix limits a certificate to the role that follows.
-pub const ROLE_MARK: &str = "aioraft:role:";
+pub const ROLE_URI_PREFIX: &str = "aioraft:role:";
 
 /// What the other side of a connection may do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,29 +31,29 @@ impl Rights {
     /// The default rights of a connection without a certificate.
     pub const NONE: Self = Self { peer: false, read: false, write: false, admin: false };
     /// The rights of a certificate without roles. It does not allow operators' commands, which need the role `admin`.
-    const UNMARKED: Self = Self { admin: false, ..Self::ALL };
+    const WITHOUT_ROLES: Self = Self { admin: false, ..Self::ALL };
     /// The rights of a client.
     pub const CLIENT: Self = Self { read: true, write: true, ..Self::NONE };
     /// The rights of a client that only reads.
     pub const READ_ONLY: Self = Self { read: true, ..Self::NONE };
 
     /// The rights of a certificate with these roles. Unknown roles give no rights.
-    fn marked<'a>(marks: impl Iterator<Item = &'a str>) -> Self {
-        let mut marked = None;
-        for mark in marks {
-            let more = match mark {
+    fn from_roles<'a>(roles: impl Iterator<Item = &'a str>) -> Self {
+        let mut rights = None;
+        for role in roles {
+            let more = match role {
                 "peer" => Self { peer: true, ..Self::CLIENT },
                 "client" => Self::CLIENT,
                 "read-only" => Self::READ_ONLY,
                 "admin" => Self { admin: true, ..Self::NONE },
                 _ => Self::NONE,
             };
-            marked = Some(marked.unwrap_or(Self::NONE).and(more));
+            rights = Some(rights.unwrap_or(Self::NONE).union(more));
         }
-        marked.unwrap_or(Self::UNMARKED)
+        rights.unwrap_or(Self::WITHOUT_ROLES)
     }
 
-    fn and(self, more: Self) -> Self {
+    fn union(self, more: Self) -> Self {
         Self {
             peer: self.peer || more.peer,
             read: self.read || more.read,
@@ -68,18 +68,20 @@ impl Rights {
     /// # Errors
     /// The rights do not include `role`.
     pub fn check(self, role: Role, certificate: &str) -> Result<(), Refusal> {
-        let (may, what) = match role {
+        let (is_allowed, role_name) = match role {
             Role::Peer | Role::Snapshot | Role::Join => (self.peer, "peer"),
             Role::Client => (self.read, "client"),
             Role::Admin => (self.admin, "admin"),
         };
-        if may {
+        if is_allowed {
             return Ok(());
         }
-        let reason = match what {
-            "admin" => format!("{certificate} is not an operator's: commands take one that names {ROLE_MARK}{what}"),
+        let reason = match role_name {
+            "admin" => {
+                format!("{certificate} is not an operator's: commands take one that names {ROLE_URI_PREFIX}{role_name}")
+            }
             _ => format!(
-                "{certificate} is limited to other roles: this needs one that names {ROLE_MARK}{what}, or no role"
+                "{certificate} is limited to other roles: this needs one that names {ROLE_URI_PREFIX}{role_name}, or no role"
             ),
         };
         Err(Refusal::new(RefusalCode::Role, reason))
@@ -89,21 +91,22 @@ impl Rights {
 /// The rights that a certificate gives; none if it cannot be read.
 pub fn rights_of(certificate: &CertificateDer<'_>) -> Rights {
     let Ok(certificate) = EndEntityCert::try_from(certificate) else { return Rights::NONE };
-    Rights::marked(certificate.valid_uri_names().filter_map(|name| name.strip_prefix(ROLE_MARK)))
+    Rights::from_roles(certificate.valid_uri_names().filter_map(|name| name.strip_prefix(ROLE_URI_PREFIX)))
 }
 
-/// Checks that the certificate `shown` by the node at `address` is not only for clients or tools.
+/// Checks that the certificate `presented` by the node at `address` is not only for clients or tools.
 ///
 /// # Errors
-/// The certificate is only for clients or tools, or the node has shown none.
-pub fn check_node(shown: Option<&CertificateDer<'_>>, address: &str) -> Result<(), Refusal> {
-    shown.map(rights_of).unwrap_or_default().check(Role::Peer, &format!("the certificate of {address}"))
+/// The certificate is only for clients or tools, or the node has presented none.
+pub fn check_node(presented: Option<&CertificateDer<'_>>, address: &str) -> Result<(), Refusal> {
+    presented.map(rights_of).unwrap_or_default().check(Role::Peer, &format!("the certificate of {address}"))
 }
 
 /// When a certificate is valid, in seconds since 1970; `None` if it cannot be read.
-pub fn life_s(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
+pub fn validity_s(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
     let certificate = EndEntityCert::try_from(certificate).ok()?;
-    // Verifying at the earliest and the latest time reveals the dates: they are checked first, and are in the errors.
+    // Verifying at the earliest and the latest possible time reveals the dates: webpki checks them first, and reports
+    // them in its errors.
     let at = |seconds| {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::client_auth(), None, None).err()
@@ -119,19 +122,19 @@ pub fn life_s(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
 }
 
 /// Whether `chain`, a certificate followed by its issuers, leads to one of `trusted`. This compares names only.
-pub fn is_complete(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> bool {
+pub fn is_chain_complete(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> bool {
     let names = |certificate| {
         let certificate = EndEntityCert::try_from(certificate).ok()?;
         Some((certificate.subject().to_vec(), certificate.issuer().to_vec()))
     };
-    let (known, between) = (trusted.iter().filter_map(names), chain.iter().skip(1).filter_map(names));
-    let (known, between) = (known.collect::<Vec<_>>(), between.collect::<Vec<_>>());
+    let (roots, intermediates) = (trusted.iter().filter_map(names), chain.iter().skip(1).filter_map(names));
+    let (roots, intermediates) = (roots.collect::<Vec<_>>(), intermediates.collect::<Vec<_>>());
     let Some((_, mut issuer)) = chain.first().and_then(names) else { return true };
     for _ in 0..chain.len() {
-        if known.iter().any(|(subject, _)| *subject == issuer) {
+        if roots.iter().any(|(subject, _)| *subject == issuer) {
             return true;
         }
-        match between.iter().find(|(subject, _)| *subject == issuer) {
+        match intermediates.iter().find(|(subject, _)| *subject == issuer) {
             Some((_, next)) => issuer.clone_from(next),
             None => return false,
         }
@@ -146,12 +149,12 @@ pub fn is_complete(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>])
 /// It is for other hosts.
 pub fn check_name(certificate: &CertificateDer<'_>, address: &str, owner: &str) -> Result<(), Refusal> {
     let refused = |reason| Refusal::new(RefusalCode::Certificate, reason);
-    let name = name_of(address)?;
+    let name = server_name_of(address)?;
     let certificate =
         EndEntityCert::try_from(certificate).map_err(|error| refused(format!("{owner} cannot be read: {error}")))?;
     certificate.verify_is_valid_for_subject_name(&name).map_err(|error| match error {
         webpki::Error::CertNotValidForName(context) => {
-            refused(wrong_name(owner, &context.expected, &context.presented))
+            refused(name_mismatch_reason(owner, &context.expected, &context.presented))
         }
         other => refused(format!("{owner} cannot be compared with {}: {other}", name.to_str())),
     })
@@ -161,7 +164,7 @@ pub fn check_name(certificate: &CertificateDer<'_>, address: &str, owner: &str) 
 ///
 /// # Errors
 /// No certificate can have that name.
-pub fn name_of(address: &str) -> Result<ServerName<'static>, Refusal> {
+pub fn server_name_of(address: &str) -> Result<ServerName<'static>, Refusal> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     ServerName::try_from(host.to_owned()).map_err(|_| {
@@ -171,7 +174,7 @@ pub fn name_of(address: &str) -> Result<ServerName<'static>, Refusal> {
 }
 
 /// The error for a certificate with other names. `presented` are its names in rustls' form, `DnsName("app-1")`.
-pub fn wrong_name(owner: &str, expected: &ServerName<'_>, presented: &[String]) -> String {
+pub fn name_mismatch_reason(owner: &str, expected: &ServerName<'_>, presented: &[String]) -> String {
     let bare = |name: &String| {
         let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or(name);
         printable(inner.trim_matches('"'))
@@ -190,18 +193,18 @@ mod tests {
 
     use super::*;
 
-    fn certificate(hosts: &[&str], marks: &[&str]) -> CertificateDer<'static> {
+    fn certificate(hosts: &[&str], roles: &[&str]) -> CertificateDer<'static> {
         let hosts = hosts.iter().map(ToString::to_string).collect::<Vec<_>>();
         let mut params = CertificateParams::new(hosts).unwrap();
-        params.subject_alt_names.extend(marks.iter().map(|mark| SanType::URI((*mark).try_into().unwrap())));
+        params.subject_alt_names.extend(roles.iter().map(|role| SanType::URI((*role).try_into().unwrap())));
         params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().clone()
     }
 
     #[test]
-    fn marks_limit_and_add_up_and_unknown_ones_give_nothing() {
-        let rights = |marks: &[&str]| rights_of(&certificate(&["app-1"], marks));
+    fn roles_limit_rights_and_combine_and_unknown_roles_give_none() {
+        let rights = |roles: &[&str]| rights_of(&certificate(&["app-1"], roles));
         let both = Rights { read: true, write: true, admin: true, peer: false };
-        for (marks, expected) in [
+        for (roles, expected) in [
             (&[][..], Rights { admin: false, ..Rights::ALL }),
             (&["spiffe://cluster/app-1"], Rights { admin: false, ..Rights::ALL }),
             (&["aioraft:role:peer"], Rights { admin: false, ..Rights::ALL }),
@@ -212,30 +215,30 @@ mod tests {
             (&["aioraft:role:superuser"], Rights::NONE),
             (&["aioraft:role:"], Rights::NONE),
         ] {
-            assert_eq!(rights(marks), expected, "{marks:?}");
+            assert_eq!(rights(roles), expected, "{roles:?}");
         }
         assert_eq!(rights_of(&CertificateDer::from_slice(b"no certificate")), Rights::NONE);
     }
 
     #[test]
-    fn the_dates_of_a_certificate_are_known_of_a_ca_too() {
+    fn the_validity_period_is_read_from_leaf_and_ca_certificates() {
         for is_ca in [IsCa::NoCa, IsCa::Ca(BasicConstraints::Unconstrained)] {
             let mut params = CertificateParams::new(["app-1".to_owned()]).unwrap();
             (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2030, 1, 1));
             params.is_ca = is_ca;
             let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-            assert_eq!(life_s(certificate.der()), Some(1_577_836_800..1_893_456_000));
+            assert_eq!(validity_s(certificate.der()), Some(1_577_836_800..1_893_456_000));
         }
-        assert_eq!(life_s(&CertificateDer::from_slice(b"no certificate")), None);
+        assert_eq!(validity_s(&CertificateDer::from_slice(b"no certificate")), None);
     }
 
     #[test]
-    fn a_role_takes_its_own_right() {
+    fn each_role_requires_its_own_right() {
         let may = |rights: Rights| {
             [Role::Peer, Role::Snapshot, Role::Join, Role::Client, Role::Admin]
                 .map(|role| rights.check(role, "this certificate").is_ok())
         };
-        assert_eq!(may(Rights::UNMARKED), [true, true, true, true, false]);
+        assert_eq!(may(Rights::WITHOUT_ROLES), [true, true, true, true, false]);
         assert_eq!(may(Rights::CLIENT), [false, false, false, true, false]);
         assert_eq!(may(Rights::READ_ONLY), [false, false, false, true, false]);
         assert_eq!(may(Rights { admin: true, ..Rights::NONE }), [false, false, false, false, true]);

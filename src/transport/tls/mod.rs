@@ -1,6 +1,6 @@
 //! TLS 1.3 for the port of a node, and for nodes, clients and tools that dial one.
 //!
-//! Nodes show each other certificates of the same CA. Sessions are never resumed: each connection is checked with the
+//! Nodes present certificates signed by the same CA. Sessions are never resumed: each connection is checked with the
 //! certificates that are valid when it begins.
 //!
 //! | module | what it is |
@@ -29,18 +29,18 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::time::Instant;
 
-use crate::transport::tls::certificate::{is_complete, life_s, Rights};
+use crate::transport::tls::certificate::{is_chain_complete, validity_s, Rights};
 
 /// The files are read at most once in this interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Warnings start this long before a certificate expires, but not before the last 30% of its lifetime.
-const WARN_S: u64 = 30 * DAY_S;
+const WARN_BEFORE_EXPIRY_S: u64 = 30 * DAY_S;
 const DAY_S: u64 = 24 * 60 * 60;
 
 /// The certificate files, all in PEM form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Files {
+pub struct TlsFiles {
     /// This side's certificate, followed by those of any intermediate CAs.
     pub cert: Option<PathBuf>,
     /// The private key of `cert`.
@@ -56,7 +56,7 @@ pub struct Files {
 pub enum TlsError {
     /// A file cannot be read, or does not contain what it should.
     #[error("TLS({field}={path:?}): {problem}")]
-    Wrong {
+    InvalidFile {
         /// The argument of `aioraft.TLS`.
         field: &'static str,
         /// Its path.
@@ -64,36 +64,36 @@ pub enum TlsError {
         /// What is wrong, and what to do.
         problem: String,
     },
-    /// There is no certificate to show.
+    /// This side has no certificate, but needs one.
     #[error("TLS(cert=None): {0} needs a certificate: give cert= and key=")]
     NoCertificate(&'static str),
 }
 
 #[derive(Clone, PartialEq, Eq)]
 struct PemContents {
-    own: Option<(Vec<u8>, Vec<u8>)>,
+    cert_and_key: Option<(Vec<u8>, Vec<u8>)>,
     ca: Vec<u8>,
 }
 
-impl Files {
+impl TlsFiles {
     fn read(&self) -> Result<PemContents, TlsError> {
         let read = |field, path: &PathBuf| {
-            fs::read(path).map_err(|error| self.wrong(field, format!("the file cannot be read: {error}")))
+            fs::read(path).map_err(|error| self.file_error(field, format!("the file cannot be read: {error}")))
         };
-        let own = match (&self.cert, &self.key) {
+        let cert_and_key = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => Some((read("cert", cert)?, read("key", key)?)),
             _ => None,
         };
-        Ok(PemContents { own, ca: read("ca", &self.ca)? })
+        Ok(PemContents { cert_and_key, ca: read("ca", &self.ca)? })
     }
 
-    fn wrong(&self, field: &'static str, problem: impl Into<String>) -> TlsError {
+    fn file_error(&self, field: &'static str, problem: impl Into<String>) -> TlsError {
         let path = match field {
             "cert" => self.cert.clone(),
             "key" => self.key.clone(),
             _ => Some(self.ca.clone()),
         };
-        TlsError::Wrong { field, path: path.unwrap_or_default(), problem: problem.into() }
+        TlsError::InvalidFile { field, path: path.unwrap_or_default(), problem: problem.into() }
     }
 
     /// The configuration to dial nodes.
@@ -101,36 +101,36 @@ impl Files {
     /// # Errors
     /// The files cannot be used.
     pub fn client(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        self.client_with(&self.read()?)
+        self.client_config(&self.read()?)
     }
 
-    fn client_with(&self, contents: &PemContents) -> Result<Arc<ClientConfig>, TlsError> {
+    fn client_config(&self, contents: &PemContents) -> Result<Arc<ClientConfig>, TlsError> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
-            .map_err(|error| self.wrong("ca", error.to_string()))?
+            .map_err(|error| self.file_error("ca", error.to_string()))?
             .with_root_certificates(self.roots(contents)?);
-        let mut config = match self.own(contents)? {
-            Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(|error| self.mismatch(&error))?,
+        let mut config = match self.chain_and_key(contents)? {
+            Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(|error| self.key_error(&error))?,
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
     }
 
-    fn server_with(&self, contents: &PemContents) -> Result<Arc<ServerConfig>, TlsError> {
-        let (chain, key) = self.own(contents)?.ok_or(TlsError::NoCertificate("a node"))?;
+    fn server_config(&self, contents: &PemContents) -> Result<Arc<ServerConfig>, TlsError> {
+        let (chain, key) = self.chain_and_key(contents)?.ok_or(TlsError::NoCertificate("a node"))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(self.roots(contents)?, provider());
         let verifier = match self.anonymous {
             Rights::NONE => verifier,
             _ => verifier.allow_unauthenticated(),
         };
-        let verifier = verifier.build().map_err(|error| self.wrong("ca", error.to_string()))?;
+        let verifier = verifier.build().map_err(|error| self.file_error("ca", error.to_string()))?;
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
-            .map_err(|error| self.wrong("cert", error.to_string()))?
+            .map_err(|error| self.file_error("cert", error.to_string()))?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, key)
-            .map_err(|error| self.mismatch(&error))?;
+            .map_err(|error| self.key_error(&error))?;
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
     }
@@ -138,31 +138,35 @@ impl Files {
     fn roots(&self, contents: &PemContents) -> Result<Arc<RootCertStore>, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates("ca", &contents.ca)? {
-            roots.add(certificate).map_err(|error| self.wrong("ca", format!("it is not a CA certificate: {error}")))?;
+            roots
+                .add(certificate)
+                .map_err(|error| self.file_error("ca", format!("it is not a CA certificate: {error}")))?;
         }
         Ok(Arc::new(roots))
     }
 
     fn certificates(&self, field: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        pem::certificates(pem).map_err(|problem| self.wrong(field, problem))
+        pem::certificates(pem).map_err(|problem| self.file_error(field, problem))
     }
 
-    fn own(&self, contents: &PemContents) -> Result<Option<Own>, TlsError> {
-        let Some((cert, key)) = &contents.own else { return Ok(None) };
+    fn chain_and_key(&self, contents: &PemContents) -> Result<Option<ChainAndKey>, TlsError> {
+        let Some((cert, key)) = &contents.cert_and_key else { return Ok(None) };
         let chain = self.certificates("cert", cert)?;
-        Ok(Some((chain, pem::private_key(key).map_err(|problem| self.wrong("key", problem))?)))
+        Ok(Some((chain, pem::private_key(key).map_err(|problem| self.file_error("key", problem))?)))
     }
 
-    fn mismatch(&self, error: &rustls::Error) -> TlsError {
+    fn key_error(&self, error: &rustls::Error) -> TlsError {
         match error {
-            rustls::Error::InconsistentKeys(_) => self
-                .wrong("key", "it is not the key of the certificate in cert=, where this node's own must be the first"),
-            other => self.wrong("key", format!("it cannot be used: {other}")),
+            rustls::Error::InconsistentKeys(_) => self.file_error(
+                "key",
+                "it is not the key of the certificate in cert=, where this node's own must be the first",
+            ),
+            other => self.file_error("key", format!("it cannot be used: {other}")),
         }
     }
 }
 
-type Own = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// The provider is ring, because it needs only a C compiler. It is deprecated, because it has no key exchange that
 /// resists quantum computers (docs/security.md).
@@ -173,18 +177,18 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 
 /// When a certificate expires, in seconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Expiring {
+struct Expiry {
     at_s: u64,
     warn_from_s: u64,
     /// The argument of `aioraft.TLS` that names its file.
     field: &'static str,
 }
 
-impl Expiring {
+impl Expiry {
     fn new(certificate: &CertificateDer<'_>, field: &'static str) -> Option<Self> {
-        let life = life_s(certificate)?;
-        let warn_s = WARN_S.min(life.end.saturating_sub(life.start) / 10 * 3);
-        Some(Self { at_s: life.end, warn_from_s: life.end.saturating_sub(warn_s), field })
+        let validity = validity_s(certificate)?;
+        let warn_s = WARN_BEFORE_EXPIRY_S.min(validity.end.saturating_sub(validity.start) / 10 * 3);
+        Some(Self { at_s: validity.end, warn_from_s: validity.end.saturating_sub(warn_s), field })
     }
 }
 
@@ -196,34 +200,34 @@ pub struct Configs {
     /// For connections that this node dials.
     pub client: Arc<ClientConfig>,
     /// Of the certificates that every connection needs, the one that expires first.
-    first: Option<Expiring>,
+    first_expiry: Option<Expiry>,
     /// Whether `cert=` contains the whole chain from this node's certificate to one in `ca=`.
-    is_complete: bool,
+    has_complete_chain: bool,
 }
 
 impl Configs {
-    fn new(files: &Files, contents: &PemContents) -> Result<Self, TlsError> {
-        let (server, client) = (files.server_with(contents)?, files.client_with(contents)?);
-        let (chain, _) = files.own(contents)?.ok_or(TlsError::NoCertificate("a node"))?;
+    fn new(files: &TlsFiles, contents: &PemContents) -> Result<Self, TlsError> {
+        let (server, client) = (files.server_config(contents)?, files.client_config(contents)?);
+        let (chain, _) = files.chain_and_key(contents)?.ok_or(TlsError::NoCertificate("a node"))?;
         let ca = files.certificates("ca", &contents.ca)?;
         // Of several CAs, only the last to expire counts: an old one may expire while it is being replaced.
-        let own = chain.iter().filter_map(|it| Expiring::new(it, "cert")).min();
-        let last = ca.iter().filter_map(|it| Expiring::new(it, "ca")).max();
-        let first = own.into_iter().chain(last).min();
-        Ok(Self { server, client, first, is_complete: is_complete(&chain, &ca) })
+        let own = chain.iter().filter_map(|it| Expiry::new(it, "cert")).min();
+        let last = ca.iter().filter_map(|it| Expiry::new(it, "ca")).max();
+        let first_expiry = own.into_iter().chain(last).min();
+        Ok(Self { server, client, first_expiry, has_complete_chain: is_chain_complete(&chain, &ca) })
     }
 }
 
 /// A node's certificates. They are read again when their files change.
 pub struct Tls {
-    files: Arc<Files>,
+    files: Arc<TlsFiles>,
     state: RefCell<LoadedFiles>,
 }
 
 struct LoadedFiles {
     configs: Configs,
     /// The last contents of the files, whether usable or not.
-    seen: Result<PemContents, TlsError>,
+    last_contents: Result<PemContents, TlsError>,
     checked_at: Instant,
 }
 
@@ -232,10 +236,10 @@ impl Tls {
     ///
     /// # Errors
     /// The files cannot be used.
-    pub fn new(files: Files) -> Result<Self, TlsError> {
+    pub fn new(files: TlsFiles) -> Result<Self, TlsError> {
         let contents = files.read()?;
         let configs = Configs::new(&files, &contents)?;
-        let state = RefCell::new(LoadedFiles { configs, seen: Ok(contents), checked_at: Instant::now() });
+        let state = RefCell::new(LoadedFiles { configs, last_contents: Ok(contents), checked_at: Instant::now() });
         Ok(Self { files: Arc::new(files), state })
     }
 
@@ -251,20 +255,20 @@ impl Tls {
 
     /// When the first of the certificates that every connection needs expires, in seconds since 1970.
     pub fn expires_s(&self) -> Option<u64> {
-        self.state.borrow().configs.first.map(|first| first.at_s)
+        self.state.borrow().configs.first_expiry.map(|expiry| expiry.at_s)
     }
 
-    /// What to do soon about the certificates: one sentence.
-    pub fn trouble(&self, now_s: u64) -> Option<String> {
+    /// A warning in one sentence, if a certificate expires soon, has expired, or has an incomplete chain.
+    pub fn warning(&self, now_s: u64) -> Option<String> {
         let configs = self.configs();
-        let expiring = configs.first.filter(|first| first.warn_from_s <= now_s);
-        if !configs.is_complete && expiring.is_none() {
+        let expiring = configs.first_expiry.filter(|expiry| expiry.warn_from_s <= now_s);
+        if !configs.has_complete_chain && expiring.is_none() {
             let problem =
                 "the CA that signed it is neither in ca= nor after it in this file: append the certificate of \
                            the intermediate CA, or others may refuse this node";
-            return Some(self.files.wrong("cert", problem).to_string());
+            return Some(self.files.file_error("cert", problem).to_string());
         }
-        let Expiring { at_s, field, .. } = expiring?;
+        let Expiry { at_s, field, .. } = expiring?;
         let problem = match at_s.saturating_sub(now_s) / DAY_S {
             _ if at_s <= now_s => "a certificate in it has expired, and no new connection is made with it".to_owned(),
             0 => "a certificate in it expires within a day".to_owned(),
@@ -272,7 +276,7 @@ impl Tls {
             days => format!("a certificate in it expires in {days} days"),
         };
         let problem = format!("{problem}: write a new one in its place, which is noticed within a minute");
-        Some(self.files.wrong(field, problem).to_string())
+        Some(self.files.file_error(field, problem).to_string())
     }
 
     /// Returns blocking work that checks the files for changes, or `None` if they were checked recently. Pass its
@@ -283,15 +287,15 @@ impl Tls {
             return None;
         }
         state.checked_at = Instant::now();
-        let (files, seen) = (Arc::clone(&self.files), state.seen.clone());
+        let (files, last_contents) = (Arc::clone(&self.files), state.last_contents.clone());
         Some(move || {
-            let now = files.read();
-            let configs = match &now {
-                now if *now == seen => None,
+            let current = files.read();
+            let configs = match &current {
+                current if *current == last_contents => None,
                 Ok(contents) => Some(Configs::new(&files, contents)),
                 Err(error) => Some(Err(error.clone())),
             };
-            FileCheck { now, configs }
+            FileCheck { current, configs }
         })
     }
 
@@ -303,7 +307,7 @@ impl Tls {
     pub fn finish_check(&self, check: FileCheck) -> Result<bool, TlsError> {
         let Some(configs) = check.configs else { return Ok(false) };
         let mut state = self.state.borrow_mut();
-        state.seen = check.now;
+        state.last_contents = check.current;
         state.configs = configs?;
         Ok(true)
     }
@@ -311,7 +315,7 @@ impl Tls {
 
 /// The result of a check of the files.
 pub struct FileCheck {
-    now: Result<PemContents, TlsError>,
+    current: Result<PemContents, TlsError>,
     /// The new configurations, if the files have changed.
     configs: Option<Result<Configs, TlsError>>,
 }

@@ -14,7 +14,7 @@ struct Sections {
     /// Their labels.
     labels: Vec<String>,
     /// The end of the error message for a file without a section.
-    otherwise: &'static str,
+    non_pem_hint: &'static str,
 }
 
 /// The certificates in `file`, in order.
@@ -25,7 +25,7 @@ pub fn certificates(file: &[u8]) -> Result<Vec<CertificateDer<'static>>, String>
     let sections = Sections::read(file)?;
     let found = CertificateDer::pem_slice_iter(sections.text.as_bytes()).collect::<Result<Vec<_>, _>>();
     match found.map_err(|_| damaged("a certificate"))? {
-        none if none.is_empty() => Err(format!("it holds no certificate in PEM form{}", sections.instead())),
+        none if none.is_empty() => Err(format!("it holds no certificate in PEM form{}", sections.contents_hint())),
         found => Ok(found),
     }
 }
@@ -38,7 +38,7 @@ pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let sections = Sections::read(file)?;
     let is_key = |label: &&String| label.ends_with("PRIVATE KEY");
     match sections.labels.iter().find(is_key).map(String::as_str) {
-        None => Err(format!("it holds no private key in PEM form{}", sections.instead())),
+        None => Err(format!("it holds no private key in PEM form{}", sections.contents_hint())),
         Some("ENCRYPTED PRIVATE KEY") => {
             Err("it holds a private key that is encrypted, and a node cannot ask for its \
                                               password: `openssl pkey -in FILE -out NEW` writes it without one"
@@ -61,14 +61,15 @@ impl Sections {
         let text = file.iter().filter(|byte| byte.is_ascii() && **byte != 0).map(|byte| char::from(*byte));
         let text = text.collect::<String>().replace("\\\\", "\\").replace("\\r", "").replace("\\n", "\n");
         let text = text.replace('\r', "\n").split_inclusive('\n').filter(|line| !is_comment(line)).collect::<String>();
-        let mut sections = Self { text: String::new(), labels: Vec::new(), otherwise: otherwise(file, &text) };
+        let mut sections =
+            Self { text: String::new(), labels: Vec::new(), non_pem_hint: describe_non_pem(file, &text) };
         let mut rest = text.as_str();
-        while let Some((_, begun)) = rest.split_once("-----BEGIN ") {
-            let cut = || "it is cut off: a section begins and does not end; copy the whole file".to_owned();
-            let (label, begun) = begun.split_once(DASHES).ok_or_else(cut)?;
-            let (body, after) = begun.split_once(&format!("-----END {label}-----")).ok_or_else(cut)?;
+        while let Some((_, after_begin)) = rest.split_once("-----BEGIN ") {
+            let truncated = || "it is cut off: a section begins and does not end; copy the whole file".to_owned();
+            let (label, after_begin) = after_begin.split_once(DASHES).ok_or_else(truncated)?;
+            let (body, after) = after_begin.split_once(&format!("-----END {label}-----")).ok_or_else(truncated)?;
             if body.contains(DASHES) {
-                return Err(cut());
+                return Err(truncated());
             }
             sections.add(label, body);
             rest = after;
@@ -92,10 +93,10 @@ impl Sections {
     }
 
     /// The end of an error message: what the file contains instead of the expected section.
-    fn instead(&self) -> &'static str {
+    fn contents_hint(&self) -> &'static str {
         let holds = |what| self.labels.iter().any(|label| label.ends_with(what));
         match self.labels.is_empty() {
-            true => self.otherwise,
+            true => self.non_pem_hint,
             false if holds("PRIVATE KEY") => ", but a private key: are cert= and key= mixed up?",
             false if holds("CERTIFICATE REQUEST") => ", but a request for one: have the CA sign it",
             false if holds("TRUSTED CERTIFICATE") => {
@@ -114,7 +115,7 @@ fn is_comment(line: &str) -> bool {
 }
 
 /// Describes a file without a section.
-fn otherwise(file: &[u8], text: &str) -> &'static str {
+fn describe_non_pem(file: &[u8], text: &str) -> &'static str {
     match file.first() {
         None => ": it is empty",
         // An ASN.1 sequence.
@@ -134,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_be_read_is_read_and_the_rest_is_refused_without_a_word_of_it() {
+    fn malformed_files_are_read_if_possible_and_otherwise_refused_with_the_cause() {
         let CertifiedKey { cert, signing_key } = generate_simple_self_signed(["app-1".to_owned()]).unwrap();
         let (cert_pem, key) = (cert.pem().replace("\r\n", "\n"), signing_key.serialize_pem().replace("\r\n", "\n"));
         let both = format!("{cert_pem}{key}{cert_pem}");

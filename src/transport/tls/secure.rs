@@ -14,7 +14,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::transport::handshake::io::linger;
 use crate::transport::handshake::{Refusal, RefusalCode};
 use crate::transport::peer::peers::Peers;
-use crate::transport::tls::certificate::{self, wrong_name, Rights};
+use crate::transport::tls::certificate::{self, name_mismatch_reason, Rights};
 use crate::transport::tls::stream::MaybeTlsStream;
 use crate::transport::tls::{Configs, Tls};
 
@@ -22,12 +22,12 @@ use crate::transport::tls::{Configs, Tls};
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The answer of a node without TLS to a TLS handshake: a fatal alert, `protocol_version`.
-pub(in crate::transport) const NO_TLS_HERE: [u8; 7] = [21, 3, 3, 0, 2, 2, 70];
+pub(in crate::transport) const NO_TLS_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 70];
 
 /// Whether a connection that begins with these bytes uses TLS. No valid frame begins with them: its length would be too
 /// large for a handshake.
-pub(in crate::transport) fn is_tls(front: &[u8]) -> bool {
-    matches!(front, [22, 3, 1..=4, ..])
+pub(in crate::transport) fn is_tls(prefix: &[u8]) -> bool {
+    matches!(prefix, [22, 3, 1..=4, ..])
 }
 
 /// Why a TLS handshake failed.
@@ -68,21 +68,23 @@ impl From<io::Error> for TlsHandshakeError {
 
 /// Explains what is wrong with the other side's certificate.
 fn explain_certificate(problem: &CertificateError) -> String {
-    use CertificateError as Wrong;
+    use CertificateError as CertError;
     match problem {
         // BadSignature: another CA has the same name.
-        Wrong::UnknownIssuer | Wrong::BadSignature => {
+        CertError::UnknownIssuer | CertError::BadSignature => {
             "its certificate is not from a CA that is trusted here, or an intermediate CA's is missing: all certificates \
              must be signed by the same CA, which must be in ca= everywhere; put an intermediate CA's into cert=, \
              after the node's own"
                 .to_owned()
         }
-        Wrong::Expired | Wrong::ExpiredContext { .. } => "its certificate has expired: renew it there".to_owned(),
-        Wrong::NotValidYet | Wrong::NotValidYetContext { .. } => {
+        CertError::Expired | CertError::ExpiredContext { .. } => {
+            "its certificate has expired: renew it there".to_owned()
+        }
+        CertError::NotValidYet | CertError::NotValidYetContext { .. } => {
             "its certificate is not valid yet: compare the clocks of both machines".to_owned()
         }
-        Wrong::NotValidForNameContext { expected, presented } => wrong_name("its certificate", expected, presented),
-        Wrong::InvalidPurpose | Wrong::InvalidPurposeContext { .. } => {
+        CertError::NotValidForNameContext { expected, presented } => name_mismatch_reason("its certificate", expected, presented),
+        CertError::InvalidPurpose | CertError::InvalidPurposeContext { .. } => {
             "its certificate is not for this use: a node's must allow both servers and clients, or name no use"
                 .to_owned()
         }
@@ -116,7 +118,7 @@ fn explain_alert(alert: AlertDescription) -> String {
 }
 
 /// The configurations for a new connection. Reads the certificates again if their files have changed.
-async fn configs(peers: &Peers, tls: &Tls) -> Configs {
+async fn refresh_configs(peers: &Peers, tls: &Tls) -> Configs {
     if let Some(check) = tls.begin_check() {
         if let Some(found) = peers.tasks.blocking(check).await {
             match tls.finish_check(found) {
@@ -137,36 +139,36 @@ pub(in crate::transport) async fn watch_certificates(peers: Rc<Peers>) {
     let Some(tls) = peers.options.tls.clone() else { return };
     let mut logged = None;
     loop {
-        configs(&peers, &tls).await;
-        let trouble = peers.certificates_trouble();
+        refresh_configs(&peers, &tls).await;
+        let warning = peers.certificates_trouble();
         // The text changes once a day, with the number of days left.
-        if trouble != logged {
-            if let Some(trouble) = &trouble {
-                tracing::warn!(node = peers.me, "{trouble}");
+        if warning != logged {
+            if let Some(warning) = &warning {
+                tracing::warn!(node = peers.me, "{warning}");
             }
-            logged = trouble;
+            logged = warning;
         }
         sleep(CHECK_INTERVAL).await;
     }
 }
 
-/// Runs the TLS handshake of an incoming connection, which has begun with `front`.
+/// Runs the TLS handshake of an incoming connection, whose first bytes, `prefix`, were already read.
 pub(in crate::transport) async fn accept(
     peers: &Peers,
     tls: &Tls,
     socket: TcpStream,
-    front: &[u8],
+    prefix: &[u8],
 ) -> Result<MaybeTlsStream, TlsHandshakeError> {
-    let acceptor = TlsAcceptor::from(configs(peers, tls).await.server);
-    let mut begun = Ok(());
+    let acceptor = TlsAcceptor::from(refresh_configs(peers, tls).await.server);
+    let mut prefix_read = Ok(());
     let accepting = acceptor.accept_with(socket, |session| {
-        let mut front = front;
-        while begun.is_ok() && !front.is_empty() {
-            begun = session.read_tls(&mut front).map(drop);
+        let mut prefix = prefix;
+        while prefix_read.is_ok() && !prefix.is_empty() {
+            prefix_read = session.read_tls(&mut prefix).map(drop);
         }
     });
     let accepted = accepting.into_fallible().await;
-    begun?;
+    prefix_read?;
     match accepted {
         Ok(stream) => Ok(MaybeTlsStream::Tls(Box::new(stream.into()))),
         Err((error, socket)) => Err(close(socket, error).await),
@@ -180,8 +182,8 @@ pub(in crate::transport) async fn dial(
     socket: TcpStream,
     address: &str,
 ) -> Result<MaybeTlsStream, TlsHandshakeError> {
-    let name = certificate::name_of(address)?;
-    dial_with(configs(peers, tls).await.client, socket, name).await
+    let name = certificate::server_name_of(address)?;
+    dial_with(refresh_configs(peers, tls).await.client, socket, name).await
 }
 
 /// Runs the TLS handshake with a node whose certificate must be for `name`.

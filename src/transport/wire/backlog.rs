@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 
 /// Data up to this size is copied to the end of the last chunk. A larger buffer becomes a chunk of its own.
-const COPIED_MAX: usize = 64 << 10;
+const COPY_BYTES_MAX: usize = 64 << 10;
 
 /// A chunk to which data is appended grows to at most this size.
-const JOINED_MAX: usize = 256 << 10;
+const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 /// Unsent bytes, in order.
 #[derive(Debug, Default)]
@@ -30,18 +30,18 @@ impl Backlog {
     pub fn push(&mut self, buffer: &mut Vec<u8>, start: usize) {
         let Some(rest) = buffer.get(start..).filter(|rest| !rest.is_empty()) else { return buffer.clear() };
         self.bytes += rest.len();
-        if rest.len() > COPIED_MAX {
-            let mut whole = std::mem::take(buffer);
+        if rest.len() > COPY_BYTES_MAX {
+            let mut chunk = std::mem::take(buffer);
             if self.chunks.is_empty() {
                 self.written = start;
             } else if start > 0 {
-                whole.drain(..start);
+                chunk.drain(..start);
             }
-            self.chunks.push_back(whole);
+            self.chunks.push_back(chunk);
             return;
         }
         match self.chunks.back_mut() {
-            Some(last) if last.len() + rest.len() <= JOINED_MAX => last.extend_from_slice(rest),
+            Some(last) if last.len() + rest.len() <= CHUNK_BYTES_MAX => last.extend_from_slice(rest),
             _ => self.chunks.push_back(rest.to_vec()),
         }
         buffer.clear();
@@ -71,32 +71,32 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_leave_in_the_order_they_came(
+        fn bytes_are_written_in_the_order_they_were_pushed(
             pushes in proptest::collection::vec((0..200_000_usize, 0..1000_usize, 0..150_000_usize), 1..12),
         ) {
             let mut backlog = Backlog::default();
-            let (mut came, mut left, mut next) = (Vec::new(), Vec::new(), 0_u8);
+            let (mut pushed, mut written_out, mut next) = (Vec::new(), Vec::new(), 0_u8);
             for (length, start, drained) in pushes {
                 let mut buffer: Vec<u8> = (0..length).map(|_| { next = next.wrapping_mul(5).wrapping_add(7); next }).collect();
                 let start = start.min(length);
-                came.extend_from_slice(&buffer[start..]);
+                pushed.extend_from_slice(&buffer[start..]);
                 backlog.push(&mut buffer, start);
                 prop_assert!(buffer.is_empty());
                 let mut budget = drained;
                 while budget > 0 && !backlog.is_empty() {
                     let count = backlog.front().len().min(budget);
-                    left.extend_from_slice(&backlog.front()[..count]);
+                    written_out.extend_from_slice(&backlog.front()[..count]);
                     backlog.advance(count);
                     budget -= count;
                 }
-                prop_assert_eq!(backlog.bytes(), came.len() - left.len());
+                prop_assert_eq!(backlog.bytes(), pushed.len() - written_out.len());
             }
             while !backlog.is_empty() {
                 let count = backlog.front().len();
-                left.extend_from_slice(backlog.front());
+                written_out.extend_from_slice(backlog.front());
                 backlog.advance(count);
             }
-            prop_assert!(came == left);
+            prop_assert!(pushed == written_out);
         }
     }
 }

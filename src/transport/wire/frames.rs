@@ -22,9 +22,9 @@ pub(in crate::transport) async fn read_frame(
     body_bytes_max: usize,
     body: &mut Vec<u8>,
 ) -> Result<Header, FrameError> {
-    let mut front = [0; HEADER_LEN];
-    stream.read_exact(&mut front).await?;
-    let header = Header::decode_open(&front, version, body_bytes_max)?;
+    let mut header_bytes = [0; HEADER_LEN];
+    stream.read_exact(&mut header_bytes).await?;
+    let header = Header::decode_after_handshake(&header_bytes, version, body_bytes_max)?;
     let Some(header) = header else { return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()) };
     body.clear();
     body.resize(header.body_len, 0);

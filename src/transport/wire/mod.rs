@@ -33,7 +33,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use crate::engine::command::{self, Command, CommandError};
 use crate::engine::{GroupId, NodeId, RetryAdvice};
 
-/// Bytes before each body.
+/// The length of a frame's header.
 pub const HEADER_LEN: usize = 14;
 
 /// The newest protocol version that this build supports.
@@ -72,13 +72,13 @@ pub enum FrameKind {
     Formation = 7,
     /// The sender is a closing node, which ends the connection. No body.
     Goodbye = 8,
-    /// Why the sender drops messages of the receiver: one sentence.
+    /// Why the sender of this frame drops messages from its receiver: one sentence.
     Dropped = 9,
     /// An index: everything committed up to it is durable on the sender.
     Durable = 10,
     /// The dialer accepts the Welcome. No body. The handshake is complete.
     Confirm = 11,
-    /// The snapshot that follows, [`super::snapshots`]. This and the next four kinds are only for a snapshot's own
+    /// Announces a snapshot, [`super::snapshots`]. This and the next four kinds are only for a snapshot's own
     /// connection.
     SnapshotBegin = 12,
     /// How many bytes of the snapshot's file the receiver has.
@@ -147,7 +147,7 @@ pub enum WireError {
 
 impl WireError {
     /// Whether a frame was too large.
-    pub fn is_of_size(&self) -> bool {
+    pub fn is_too_large(&self) -> bool {
         matches!(self, Self::TooLong { .. } | Self::TooHeavy { .. })
     }
 }
@@ -187,7 +187,7 @@ impl Header {
     ///
     /// # Errors
     /// Those of [`Header::decode`].
-    pub fn decode_open(bytes: &[u8], version: u8, body_bytes_max: usize) -> Result<Option<Self>, WireError> {
+    pub fn decode_after_handshake(bytes: &[u8], version: u8, body_bytes_max: usize) -> Result<Option<Self>, WireError> {
         Self::decode(bytes, version, body_bytes_max).or_else(|error| {
             match Self::decode(bytes, HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX) {
                 Ok(Some(header)) if header.kind == FrameKind::Refuse => Ok(Some(header)),
@@ -248,7 +248,7 @@ pub(super) fn short_frame(kind: FrameKind, group: GroupId, body: &[u8]) -> Vec<u
     frame(PROTOCOL_VERSION, kind, group, body.len(), |buffer| buffer.extend_from_slice(body)).unwrap_or_default()
 }
 
-/// The size of an item.
+/// The size of a Raft message or a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size {
     /// Its length on the wire, without the length prefix.
@@ -285,7 +285,7 @@ pub fn decode_raft(mut body: &[u8], weight_max: usize) -> Result<(Vec<Message>, 
     let mut messages = Vec::new();
     let mut weight = 0_usize;
     while !body.is_empty() {
-        let bytes = delimited(&mut body).ok_or_else(|| damaged("a message is longer than the frame"))?;
+        let bytes = read_delimited(&mut body).ok_or_else(|| damaged("a message is longer than the frame"))?;
         weight = weight.saturating_add(weigh_message(bytes).ok_or_else(|| damaged("a message is not Protobuf"))?);
         if weight > weight_max {
             return Err(WireError::TooHeavy { limit: weight_max });
@@ -316,11 +316,11 @@ pub(super) fn weigh_message(mut bytes: &[u8]) -> Option<usize> {
     const METADATA: u64 = 2;
     let mut weight = size_of::<Message>() + bytes.len();
     while !bytes.is_empty() {
-        match field(&mut bytes)? {
+        match read_field(&mut bytes)? {
             (ENTRIES, _) => weight += size_of::<Entry>(),
             (SNAPSHOT, mut snapshot) => {
                 while !snapshot.is_empty() {
-                    if let (METADATA, metadata) = field(&mut snapshot)? {
+                    if let (METADATA, metadata) = read_field(&mut snapshot)? {
                         weight += metadata.len() * CONF_STATE_FACTOR;
                     }
                 }
@@ -332,32 +332,32 @@ pub(super) fn weigh_message(mut bytes: &[u8]) -> Option<usize> {
 }
 
 /// Reads one Protobuf field. Returns its number, and its bytes if it has a length.
-fn field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
-    let key = varint(bytes)?;
+fn read_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
+    let key = read_varint(bytes)?;
     let value = match key & 7 {
         0 => {
-            varint(bytes)?;
+            read_varint(bytes)?;
             &[][..]
         }
-        1 => take(bytes, 8).map(|_| &[][..])?,
-        2 => delimited(bytes)?,
-        5 => take(bytes, 4).map(|_| &[][..])?,
+        1 => take_bytes(bytes, 8).map(|_| &[][..])?,
+        2 => read_delimited(bytes)?,
+        5 => take_bytes(bytes, 4).map(|_| &[][..])?,
         // Protobuf groups, which eraftpb does not have.
         _ => return None,
     };
     Some((key >> 3, value))
 }
 
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
+fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     prost::encoding::decode_varint(bytes).ok()
 }
 
-fn delimited<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = varint(bytes)?;
-    take(bytes, usize::try_from(length).ok()?)
+fn read_delimited<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = read_varint(bytes)?;
+    take_bytes(bytes, usize::try_from(length).ok()?)
 }
 
-fn take<'a>(bytes: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
+fn take_bytes<'a>(bytes: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
     let (taken, rest) = bytes.split_at_checked(count)?;
     *bytes = rest;
     Some(taken)
@@ -376,10 +376,10 @@ pub fn put_command(buffer: &mut Vec<u8>, command: &Command) {
 
 /// The content of a Propose frame.
 #[derive(Debug, Default)]
-pub struct Proposed {
+pub struct ProposeBody {
     /// The commands, in the order they were sent.
     pub commands: Vec<Command>,
-    /// Why some commands of the frame are missing: the reason for the last one.
+    /// The error of the last command that could not be decoded, if any. Such commands are left out.
     pub unreadable: Option<CommandError>,
     /// The memory that the commands take.
     pub weight: usize,
@@ -391,10 +391,10 @@ pub struct Proposed {
 ///
 /// # Errors
 /// The body is not a sequence of byte strings, or weighs more than `weight_max`.
-pub fn decode_propose(body: &[u8], weight_max: usize) -> Result<Proposed, WireError> {
+pub fn decode_propose(body: &[u8], weight_max: usize) -> Result<ProposeBody, WireError> {
     let damaged =
         || WireError::Body { kind: FrameKind::Propose, problem: "a command is longer than the frame".to_owned() };
-    let (mut proposed, mut fields) = (Proposed::default(), Fields { rest: body });
+    let (mut proposed, mut fields) = (ProposeBody::default(), Fields { rest: body });
     while !fields.rest.is_empty() {
         let bytes = fields.string().ok_or_else(damaged)?;
         proposed.weight = proposed.weight.saturating_add(size_of::<Command>() + 4 + bytes.len());
@@ -413,7 +413,7 @@ pub fn decode_propose(body: &[u8], weight_max: usize) -> Result<Proposed, WireEr
 /// Forwarded commands that were refused before they entered the log. This attempt is not committed, and never will be.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rejected {
-    /// The start (`boot`) of the node that proposed them.
+    /// The boot number (rule S2) of the node that proposed them.
     pub boot: u64,
     /// Their sequence numbers.
     pub numbers: Vec<u64>,
@@ -429,7 +429,7 @@ pub struct Rejected {
 
 /// The numbers of a Rejected frame may be followed by this value with a [`RetryAdvice`] in its least significant byte.
 /// No proposal has such a number, so older builds ignore it.
-const RETRY_ADVICE: u64 = u64::MAX << 8;
+const RETRY_ADVICE_MARKER: u64 = u64::MAX << 8;
 
 fn retry_advice_byte(advice: RetryAdvice) -> Option<u8> {
     match advice {
@@ -452,8 +452,8 @@ pub const REASON_BYTES_MAX: usize = 1024;
 /// Appends the body of a Rejected frame.
 pub fn put_rejected(buffer: &mut Vec<u8>, rejected: &Rejected) {
     put_each(buffer, &[rejected.boot, rejected.leader, rejected.term]);
-    put_string(buffer, cut(&rejected.reason).as_bytes());
-    let advice = retry_advice_byte(rejected.advice).map(|byte| RETRY_ADVICE | u64::from(byte));
+    put_string(buffer, truncate_reason(&rejected.reason).as_bytes());
+    let advice = retry_advice_byte(rejected.advice).map(|byte| RETRY_ADVICE_MARKER | u64::from(byte));
     put_each(buffer, rejected.numbers.iter().chain(&advice));
 }
 
@@ -471,9 +471,9 @@ pub fn decode_rejected(body: &[u8]) -> Result<Rejected, WireError> {
             return None;
         }
         let mut numbers: Vec<_> = words.filter_map(|word| Some(u64::from_le_bytes(*word.first_chunk()?))).collect();
-        let last = numbers.last().copied().filter(|last| *last >= RETRY_ADVICE);
+        let last = numbers.last().copied().filter(|last| *last >= RETRY_ADVICE_MARKER);
         numbers.truncate(numbers.len() - usize::from(last.is_some()));
-        if numbers.iter().any(|number| *number >= RETRY_ADVICE) {
+        if numbers.iter().any(|number| *number >= RETRY_ADVICE_MARKER) {
             return None;
         }
         let advice = last.map_or(RetryAdvice::Later, |word| retry_advice_of(word as u8));
@@ -487,7 +487,7 @@ pub fn decode_rejected(body: &[u8]) -> Result<Rejected, WireError> {
 
 /// Appends the body of a Dropped frame.
 pub fn put_dropped(buffer: &mut Vec<u8>, reason: &str) {
-    put_string(buffer, cut(reason).as_bytes());
+    put_string(buffer, truncate_reason(reason).as_bytes());
 }
 
 /// Reads the body of a Dropped frame. Replaces control characters, because the reason is from outside.
@@ -520,11 +520,11 @@ pub fn decode_alive(body: &[u8]) -> Result<u64, WireError> {
 
 /// Makes a text from outside safe for logs: cuts it, and replaces control characters, which could forge log lines.
 pub fn printable(text: &str) -> String {
-    cut(text).chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+    truncate_reason(text).chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// Cuts `reason` to [`REASON_BYTES_MAX`] between two characters.
-pub(super) fn cut(reason: &str) -> &str {
+pub(super) fn truncate_reason(reason: &str) -> &str {
     let mut length = reason.len().min(REASON_BYTES_MAX);
     while !reason.is_char_boundary(length) {
         length -= 1;
@@ -587,13 +587,13 @@ impl<'a> Fields<'a> {
     /// Bytes, preceded by their length.
     pub fn string(&mut self) -> Option<&'a [u8]> {
         let length = self.u32()?;
-        take(&mut self.rest, usize::try_from(length).ok()?)
+        take_bytes(&mut self.rest, usize::try_from(length).ok()?)
     }
 
     /// 64-bit words, preceded by their count.
     pub fn words(&mut self) -> Option<Vec<u64>> {
         let length = usize::try_from(self.u32()?).ok()?.checked_mul(8)?;
-        let mut words = Fields { rest: take(&mut self.rest, length)? };
+        let mut words = Fields { rest: take_bytes(&mut self.rest, length)? };
         Some(std::iter::from_fn(|| words.u64()).collect())
     }
 
@@ -671,9 +671,9 @@ mod tests {
             })
     }
 
-    /// If such a frame were decoded and encoded again, it would lose a number.
+    /// Numbers in the range of the retry advice are refused: decoding and encoding such a frame would lose a number.
     #[test]
-    fn a_rejection_with_a_number_that_no_proposal_has_is_damaged() {
+    fn a_rejected_frame_with_a_reserved_number_is_refused() {
         let rejected = |numbers| Rejected {
             boot: 1,
             numbers,
@@ -692,8 +692,8 @@ mod tests {
         fn raft_frames_survive_the_round_trip(messages in proptest::collection::vec(message(), 0..5)) {
             let (body, weight) = raft_body(&messages);
             // If the sender calculated a lower weight than the receiver, its largest frames would be refused.
-            let (read, weighed) = decode_raft(&body, LIMIT).map_err(|e| TestCaseError::fail(e.to_string()))?;
-            prop_assert!(weighed <= weight);
+            let (read, decoded_weight) = decode_raft(&body, LIMIT).map_err(|e| TestCaseError::fail(e.to_string()))?;
+            prop_assert!(decoded_weight <= weight);
             prop_assert_eq!(read, messages);
         }
 
@@ -716,7 +716,7 @@ mod tests {
         #[test]
         fn rejected_frames_survive_the_round_trip(
             words in any::<[u64; 3]>(),
-            numbers in proptest::collection::vec(0..RETRY_ADVICE, 0..9),
+            numbers in proptest::collection::vec(0..RETRY_ADVICE_MARKER, 0..9),
             reason in ".{0,300}",
             advice in prop::sample::select(vec![RetryAdvice::Later, RetryAdvice::WhenRoom, RetryAdvice::Now, RetryAdvice::Never]),
         ) {
@@ -739,7 +739,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_answered_with_a_value_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+        fn decoding_garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
             let _ = Header::decode(&bytes, PROTOCOL_VERSION, LIMIT);
             let _ = decode_raft(&bytes, LIMIT);
             let _ = decode_propose(&bytes, LIMIT);
@@ -756,9 +756,9 @@ mod tests {
                 let at = at.index(body.len());
                 body[at] = byte;
             }
-            if let Ok((read, weighed)) = decode_raft(&body, LIMIT) {
+            if let Ok((read, decoded_weight)) = decode_raft(&body, LIMIT) {
                 let entries: usize = read.iter().map(|message| message.entries.len()).sum();
-                prop_assert!(read.len() * size_of::<Message>() + entries * size_of::<Entry>() <= weighed);
+                prop_assert!(read.len() * size_of::<Message>() + entries * size_of::<Entry>() <= decoded_weight);
             }
         }
     }
@@ -795,7 +795,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_of_a_newer_format_does_not_take_the_others_with_it() {
+    fn a_command_of_a_newer_format_is_skipped_and_the_others_are_decoded() {
         let mut newer = Command::new(b"newer").into_bytes();
         newer[0] = 9;
         let mut body = Vec::new();
@@ -810,7 +810,7 @@ mod tests {
     #[test]
     fn a_long_reason_is_cut_between_characters() {
         let reason = "ä".repeat(REASON_BYTES_MAX);
-        assert_eq!(cut(&reason).len(), REASON_BYTES_MAX);
-        assert_eq!(cut(&format!("x{reason}")).len(), REASON_BYTES_MAX - 1);
+        assert_eq!(truncate_reason(&reason).len(), REASON_BYTES_MAX);
+        assert_eq!(truncate_reason(&format!("x{reason}")).len(), REASON_BYTES_MAX - 1);
     }
 }

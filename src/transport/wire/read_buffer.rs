@@ -3,7 +3,7 @@
 use super::{Header, WireError, HEADER_LEN};
 
 /// The memory of larger buffers is freed once they are empty.
-const KEPT_CAPACITY_MAX: usize = 1 << 20;
+const RETAINED_CAPACITY_MAX: usize = 1 << 20;
 
 /// Received data, and where the first unhandled frame begins.
 #[derive(Default)]
@@ -13,9 +13,9 @@ pub(in crate::transport) struct ReadBuffer {
 }
 
 impl ReadBuffer {
-    /// Makes room for a read of about `room` bytes. The buffer grows with the data that has arrived, not with the
+    /// Makes room for a read of about `read_bytes` bytes. The buffer grows with the data that has arrived, not with the
     /// announced length.
-    pub fn make_room(&mut self, room: usize) {
+    pub fn make_room(&mut self, read_bytes: usize) {
         if self.start >= self.bytes.len() {
             self.bytes.clear();
             free_if_large(&mut self.bytes);
@@ -23,25 +23,25 @@ impl ReadBuffer {
             self.bytes.drain(..self.start);
         }
         self.start = 0;
-        if self.bytes.capacity() - self.bytes.len() < room / 2 {
-            self.bytes.reserve_exact(self.bytes.len().max(room));
+        if self.bytes.capacity() - self.bytes.len() < read_bytes / 2 {
+            self.bytes.reserve_exact(self.bytes.len().max(read_bytes));
         }
     }
 
     /// The next whole frame: its header and its body.
     pub fn next_frame(&mut self, version: u8, body_bytes_max: usize) -> Result<Option<(Header, &[u8])>, WireError> {
         let rest = self.bytes.get(self.start..).unwrap_or(&[]);
-        let Some(header) = Header::decode_open(rest, version, body_bytes_max)? else { return Ok(None) };
-        let whole = HEADER_LEN + header.body_len;
-        let Some(body) = rest.get(HEADER_LEN..whole) else { return Ok(None) };
-        self.start += whole;
+        let Some(header) = Header::decode_after_handshake(rest, version, body_bytes_max)? else { return Ok(None) };
+        let frame_len = HEADER_LEN + header.body_len;
+        let Some(body) = rest.get(HEADER_LEN..frame_len) else { return Ok(None) };
+        self.start += frame_len;
         Ok(Some((header, body)))
     }
 }
 
 /// Frees the memory of an empty buffer that was unusually large.
 pub(in crate::transport) fn free_if_large(buffer: &mut Vec<u8>) {
-    if buffer.capacity() > KEPT_CAPACITY_MAX {
+    if buffer.capacity() > RETAINED_CAPACITY_MAX {
         *buffer = Vec::new();
     }
 }

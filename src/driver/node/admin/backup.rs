@@ -9,15 +9,15 @@ use crate::engine::{GroupId, Reader, Token, FIRST_GROUP};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName};
 use crate::transport::admin::messages::{Answer, GroupBackup, GroupFile, GroupPiece, Problem, ProblemKind};
 
-/// How many snapshots of other groups stay open for each connection. A tool requests only a few snapshots ahead, and no
-/// further ones while it downloads a long snapshot. So the file that it reads stays open.
+/// How many snapshots of other groups stay open for each connection. A tool requests only a few snapshots in advance,
+/// and requests no more while it downloads a large one. So the file that it is reading is never closed.
 const GROUP_FILES_MAX: usize = 16;
 
 /// Tools that are taking a backup.
 #[derive(Debug, Default)]
 pub(super) struct Backups {
     /// Calls that wait for a snapshot.
-    calls: BTreeMap<Token, Wanted>,
+    calls: BTreeMap<Token, BackupRequest>,
     /// The first group's snapshot that each connection reads. An open file stays readable after it is removed.
     files: BTreeMap<u64, Arc<dyn SnapshotFile>>,
     /// The last snapshots of other groups for each connection, oldest first.
@@ -25,25 +25,25 @@ pub(super) struct Backups {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Wanted {
+struct BackupRequest {
     group: GroupId,
     deadline_ns: u64,
 }
 
 impl Backups {
-    /// A call has ended. Returns the group to back up; `None` if the call was not for a backup.
+    /// Removes a call that has ended. Returns the group to back up; `None` if the call was not for a backup.
     pub fn end(&mut self, token: Token) -> Option<GroupId> {
-        self.calls.remove(&token).map(|wanted| wanted.group)
+        self.calls.remove(&token).map(|request| request.group)
     }
 
-    /// A tool has disconnected.
+    /// Removes the calls and closes the files of a tool that has disconnected.
     pub fn forget(&mut self, connection: u64, is_over: impl Fn(Token) -> bool) {
         self.calls.retain(|token, _| !is_over(*token));
         self.files.remove(&connection);
         self.group_files.remove(&connection);
     }
 
-    fn keep(&mut self, connection: u64, file: Arc<dyn SnapshotFile>) {
+    fn keep_open(&mut self, connection: u64, file: Arc<dyn SnapshotFile>) {
         if file.name().group == FIRST_GROUP {
             self.files.insert(connection, file);
             return;
@@ -71,8 +71,8 @@ impl Driver {
     }
 
     /// Begins a backup of another group, unless this node has no copy of it.
-    pub(super) fn back_up_group(&mut self, caller: Caller, wanted: &GroupBackup, deadline_ns: u64) {
-        let GroupBackup { group, is_stale } = *wanted;
+    pub(super) fn back_up_group(&mut self, caller: Caller, request: &GroupBackup, deadline_ns: u64) {
+        let GroupBackup { group, is_stale } = *request;
         match self.check_copy(group) {
             Ok(true) => self.request_backup(caller, group, is_stale, deadline_ns),
             Ok(false) => self.answer(caller, Ok(Answer::GroupRemoved(()))),
@@ -87,7 +87,7 @@ impl Driver {
         let refused = |reason| Err(Problem::new(ProblemKind::Refused, reason));
         match engine.groups().get(group) {
             Some(_) if self.groups.has_application(group) => Ok(true),
-            Some(info) if !info.is_on(me) => refused(format!("node {me} has no copy of it")),
+            Some(info) if !info.has_replica_on(me) => refused(format!("node {me} has no copy of it")),
             Some(info) => refused(format!(
                 "no program uses it on node {me}: try again if the node is starting, or call groups({:?}, ...) there",
                 info.kind
@@ -98,11 +98,12 @@ impl Driver {
         }
     }
 
-    /// Requests a snapshot. This node may lag behind, so it first asks the group's leader up to which index the
-    /// snapshot must go. If `is_stale`, this node's current state suffices, and the leader is not asked.
+    /// Requests a snapshot. This node may lag behind, so it first gets a read index from the group's leader: the
+    /// snapshot must include that index. If `is_stale`, this node's current state suffices, and the leader is not
+    /// asked.
     fn request_backup(&mut self, caller: Caller, group: GroupId, is_stale: bool, deadline_ns: u64) {
         let token = self.admin_calls.begin(caller);
-        self.admin_calls.backups.calls.insert(token, Wanted { group, deadline_ns });
+        self.admin_calls.backups.calls.insert(token, BackupRequest { group, deadline_ns });
         let Some(engine) = self.node.engine_of(group) else { return self.end_backups_of(group) };
         match is_stale {
             true => engine.handle_snapshot_call(token, deadline_ns),
@@ -110,20 +111,22 @@ impl Driver {
         }
     }
 
-    /// Everything that was committed before the request is at `index` or before. Requests a snapshot at `index` or
-    /// later.
+    /// Requests a snapshot at the read index `index` or later. It contains everything that was committed before the
+    /// tool's request.
     pub(super) fn back_up_from(&mut self, token: Token, index: u64) {
-        let Some(Wanted { group, deadline_ns }) = self.admin_calls.backups.calls.get(&token).copied() else { return };
+        let Some(BackupRequest { group, deadline_ns }) = self.admin_calls.backups.calls.get(&token).copied() else {
+            return;
+        };
         let Some(engine) = self.node.engine_of(group) else { return self.end_backups_of(group) };
         engine.handle_snapshot_call_from(token, index, deadline_ns);
         // If there is such a snapshot already, the engine has answered at once. The next round takes the answer.
         self.wake.notify_one();
     }
 
-    /// This node has no replica of a group any more: answers the tools that wait for its snapshot.
+    /// Answers the tools that wait for a snapshot of `group`, once this node no longer has a replica of it.
     pub(in crate::driver::node) fn end_backups_of(&mut self, group: GroupId) {
         let calls = &self.admin_calls.backups.calls;
-        let ended = calls.iter().filter(|(_, wanted)| wanted.group == group).map(|(token, _)| *token);
+        let ended = calls.iter().filter(|(_, request)| request.group == group).map(|(token, _)| *token);
         for token in ended.collect::<Vec<_>>() {
             if let Some(caller) = self.admin_calls.end(token) {
                 let answer = self.check_copy(group).and_then(|exists| match exists {
@@ -135,7 +138,7 @@ impl Driver {
         }
     }
 
-    /// There is a snapshot of entry `index` or a later one: opens it for the tool, and answers.
+    /// Opens the snapshot of entry `index`, or a later one, and answers the tool.
     pub(super) fn send_backup(&mut self, caller: Caller, group: GroupId, index: u64) {
         match self.open_backup(caller, group, index) {
             Ok(file) if group == FIRST_GROUP => self.answer(caller, Ok(Answer::Backup(*file.name()))),
@@ -156,7 +159,7 @@ impl Driver {
             in_use.into_iter().filter(|name| name.index >= index).min_by_key(|name| name.index);
         let name = name.ok_or_else(|| refused("the snapshot is gone already: try again".into()))?;
         let file = self.data.snapshots.open(&name).map_err(|error| refused(error.to_string()))?;
-        self.admin_calls.backups.keep(caller.connection, Arc::clone(&file));
+        self.admin_calls.backups.keep_open(caller.connection, Arc::clone(&file));
         Ok(file)
     }
 

@@ -3,8 +3,8 @@
 use super::{Caller, Driver};
 use crate::engine::{GroupId, FIRST_GROUP};
 use crate::node::Replica;
-use crate::transport::admin::groups::{Filter, GroupAsk, GroupList, InGroup, ListGroups};
-use crate::transport::admin::messages::{Answer, Problem, ProblemKind, Wanted};
+use crate::transport::admin::groups::{Filter, GroupList, GroupOperation, InGroup, ListGroups};
+use crate::transport::admin::messages::{Answer, ListLocks, Problem, ProblemKind};
 
 impl Driver {
     pub(super) fn groups_for_operators(&self, ListGroups { after, kind, name }: ListGroups) -> GroupList {
@@ -12,20 +12,20 @@ impl Driver {
     }
 
     /// Carries out a request for one group.
-    pub(super) fn take_group_request(&mut self, caller: Caller, request: InGroup, deadline_ns: u64) {
+    pub(super) fn handle_group_admin_request(&mut self, caller: Caller, request: InGroup, deadline_ns: u64) {
         let group = match self.find_group(&request) {
             Ok(group) => group,
             Err(problem) => return self.answer(caller, Err(problem)),
         };
         match request.ask {
-            Some(GroupAsk::Locks(Wanted { most, name })) => {
-                let locks = self.node.group(group).map(|replica| replica.locks_for_people(most, &name));
+            Some(GroupOperation::Locks(ListLocks { most, name })) => {
+                let locks = self.node.group(group).map(|replica| replica.list_locks(most, &name));
                 self.answer(caller, Ok(Answer::Locks(locks.unwrap_or_default())));
             }
-            Some(GroupAsk::Release(release)) => self.release(caller, group, release, deadline_ns),
-            Some(GroupAsk::TransferLeader(to)) => self.transfer(caller, group, to, deadline_ns),
-            Some(GroupAsk::Snapshot(())) => self.take_snapshot(caller, group, deadline_ns),
-            None => self.answer(caller, Err(self.unknown_request())),
+            Some(GroupOperation::Release(release)) => self.release(caller, group, release, deadline_ns),
+            Some(GroupOperation::TransferLeader(to)) => self.transfer(caller, group, to, deadline_ns),
+            Some(GroupOperation::Snapshot(())) => self.take_snapshot(caller, group, deadline_ns),
+            None => self.answer(caller, Err(self.unsupported_request_problem())),
         }
     }
 
@@ -38,7 +38,7 @@ impl Driver {
             let reason = format!("node {me} knows of no group {name:?} of {kind:?}: `aioraft groups` lists all");
             return Err(Problem::new(ProblemKind::Refused, reason));
         };
-        if group.is_on(me) && self.node.group(id).is_some() {
+        if group.has_replica_on(me) && self.node.group(id).is_some() {
             return Ok(id);
         }
         let hosts = group.placement.as_ref().map_or(&group.founders, |placement| &placement.hosts);
@@ -57,7 +57,7 @@ impl Driver {
     }
 
     /// The group's name in error messages, with a leading space; empty for the first group.
-    pub(super) fn log_name(&self, group: GroupId) -> String {
+    pub(super) fn group_label(&self, group: GroupId) -> String {
         match self.node.replica.engine.groups().get(group) {
             Some(found) if group != FIRST_GROUP => format!(" group {:?} of {:?}", found.name, found.kind),
             _ => String::new(),

@@ -32,11 +32,11 @@ impl EntryEffect {
         if change.leave_joint() {
             return Self::Leave;
         }
-        let singles = change.changes.iter().map(|single| (single.node_id, single.get_change_type()));
-        Self::of_command(&change.context, singles.collect())
+        let single_changes = change.changes.iter().map(|single| (single.node_id, single.get_change_type()));
+        Self::of_command(&change.context, single_changes.collect())
     }
 
-    fn of_command(bytes: &[u8], singles: Vec<(NodeId, ConfChangeType)>) -> Self {
+    fn of_command(bytes: &[u8], single_changes: Vec<(NodeId, ConfChangeType)>) -> Self {
         match decode(bytes) {
             Err(_) => Self::Nothing,
             // The leader appends such an entry only to advance replicated time.
@@ -45,13 +45,13 @@ impl EntryEffect {
             Ok(header) => {
                 let command = Command::from_bytes(bytes.to_vec()).ok();
                 let changes = command.and_then(|command| decode_changes(command.payload()));
-                Self::Changes(header, changes, singles)
+                Self::Changes(header, changes, single_changes)
             }
         }
     }
 }
 
-/// What became of an entry.
+/// The outcome of applying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryOutcome {
     /// The entry was skipped: it is not a command, repeats one, or comes from a node that is not a member.
@@ -97,9 +97,9 @@ impl ModelMembers {
             ("learners", &self.learners, &conf.learners),
             ("next learners", &self.next, &conf.learners_next),
         ];
-        for (what, ought, is) in parts {
-            if !(ought.len() == is.len() && is.iter().all(|id| ought.contains(id))) {
-                return Err(format!("its {what} are {is:?}, and the log says {ought:?}"));
+        for (what, expected, actual) in parts {
+            if !(expected.len() == actual.len() && actual.iter().all(|id| expected.contains(id))) {
+                return Err(format!("its {what} are {actual:?}, and the log says {expected:?}"));
             }
         }
         if self.members != membership.members {
@@ -109,9 +109,9 @@ impl ModelMembers {
         if !retired.iter().flat_map(|(first, last)| *first..=*last).eq(self.retired.iter().copied()) {
             return Err(format!("removed are {retired:?} as it knows, and the log says {:?}", self.retired));
         }
-        let (ought, is) = ((self.incarnation, self.version), (membership.incarnation, membership.version));
-        if ought != is {
-            return Err(format!("its incarnation and version are {is:?}, and the log says {ought:?}"));
+        let (expected, actual) = ((self.incarnation, self.version), (membership.incarnation, membership.version));
+        if expected != actual {
+            return Err(format!("its incarnation and version are {actual:?}, and the log says {expected:?}"));
         }
         Ok(())
     }
@@ -121,25 +121,25 @@ impl ModelMembers {
         !self.outgoing.is_empty()
     }
 
-    fn leave(&mut self, index: u64) -> Vec<NodeId> {
+    fn leave_joint(&mut self, index: u64) -> Vec<NodeId> {
         if !self.is_joint() {
             return Vec::new();
         }
         self.outgoing.clear();
         self.learners.append(&mut self.next);
-        self.settle(index)
+        self.retire_absent_members(index)
     }
 
     /// Permanently removes the members that no part of the configuration contains any more, and returns their ids.
-    fn settle(&mut self, index: u64) -> Vec<NodeId> {
+    fn retire_absent_members(&mut self, index: u64) -> Vec<NodeId> {
         self.version = index;
         let parts = [&self.voters, &self.outgoing, &self.learners, &self.next];
-        let gone = self.members.keys().copied().filter(|id| !parts.iter().any(|part| part.contains(id)));
-        let gone = gone.collect::<Vec<_>>();
-        self.members.retain(|id, _| !gone.contains(id));
-        self.retired.extend(&gone);
-        self.incarnation += u64::from(!gone.is_empty());
-        gone
+        let removed = self.members.keys().copied().filter(|id| !parts.iter().any(|part| part.contains(id)));
+        let removed = removed.collect::<Vec<_>>();
+        self.members.retain(|id, _| !removed.contains(id));
+        self.retired.extend(&removed);
+        self.incarnation += u64::from(!removed.is_empty());
+        removed
     }
 
     fn change(
@@ -149,60 +149,62 @@ impl ModelMembers {
         raft_changes: &[(NodeId, ConfChangeType)],
     ) -> (EntryOutcome, Vec<NodeId>) {
         let Some(draft) = Draft::of(self, changes, index) else { return (EntryOutcome::Refused, Vec::new()) };
-        if draft.is_same {
+        if draft.is_unchanged {
             return (EntryOutcome::Same, Vec::new());
         }
-        if draft.singles != raft_changes {
+        if draft.single_changes != raft_changes {
             return (EntryOutcome::Refused, Vec::new());
         }
         if raft_changes.len() > 1 {
             self.outgoing.clone_from(&self.voters);
         }
         for (id, kind) in raft_changes {
-            let had_a_vote = self.voters.remove(id);
+            let was_voter = self.voters.remove(id);
             self.learners.remove(id);
             self.next.remove(id);
             match kind {
                 ConfChangeType::AddNode => drop(self.voters.insert(*id)),
                 // An outgoing voter becomes a learner only when the joint configuration is left.
-                ConfChangeType::AddLearnerNode if had_a_vote && self.is_joint() => drop(self.next.insert(*id)),
+                ConfChangeType::AddLearnerNode if was_voter && self.is_joint() => drop(self.next.insert(*id)),
                 ConfChangeType::AddLearnerNode => drop(self.learners.insert(*id)),
                 ConfChangeType::RemoveNode => {}
             }
         }
         self.members = draft.members;
-        (EntryOutcome::Took, self.settle(index))
+        (EntryOutcome::Took, self.retire_absent_members(index))
     }
 }
 
-/// The members as a call asks for them.
+/// The members as they would be after the changes of one call.
 struct Draft {
     members: BTreeMap<NodeId, Member>,
     voters: BTreeSet<NodeId>,
-    singles: Vec<(NodeId, ConfChangeType)>,
-    is_same: bool,
+    single_changes: Vec<(NodeId, ConfChangeType)>,
+    is_unchanged: bool,
 }
 
 impl Draft {
     fn of(state: &ModelMembers, changes: &[Change], index: u64) -> Option<Self> {
         let (members, voters) = (state.members.clone(), state.voters.clone());
-        let mut draft = Self { members, voters, singles: Vec::new(), is_same: true };
+        let mut draft = Self { members, voters, single_changes: Vec::new(), is_unchanged: true };
         for change in changes {
-            draft.take(state, change, index)?;
+            draft.add_change(state, change, index)?;
         }
         let fits = !draft.voters.is_empty() && draft.members.len() <= MEMBERS_MAX;
-        let waits = !draft.singles.is_empty() && state.is_joint();
-        draft.is_same &= draft.singles.is_empty();
-        (fits && !waits).then_some(draft)
+        let is_blocked_by_joint = !draft.single_changes.is_empty() && state.is_joint();
+        draft.is_unchanged &= draft.single_changes.is_empty();
+        (fits && !is_blocked_by_joint).then_some(draft)
     }
 
-    fn take(&mut self, state: &ModelMembers, change: &Change, index: u64) -> Option<()> {
+    fn add_change(&mut self, state: &ModelMembers, change: &Change, index: u64) -> Option<()> {
         match change {
             Change::AddLearner { id, member } => {
                 let mut owners = state.members.iter().filter(|(_, it)| it.identity != 0);
                 if let Some((owner, _)) = owners.find(|(_, it)| it.identity == member.identity) {
                     let fits = *id == 0 || id == owner;
-                    return fits.then_some(()).and_then(|()| self.note(*owner, member, Some(&member.metadata)));
+                    return fits
+                        .then_some(())
+                        .and_then(|()| self.update_member(*owner, member, Some(&member.metadata)));
                 }
                 let highest = [self.members.keys().next_back(), state.retired.last()].into_iter().flatten().max();
                 let id = if *id == 0 { highest.map_or(1, |highest| highest + 1) } else { *id };
@@ -210,65 +212,65 @@ impl Draft {
                     return None;
                 }
                 if self.members.contains_key(&id) {
-                    return self.note(id, member, Some(&member.metadata));
+                    return self.update_member(id, member, Some(&member.metadata));
                 }
                 self.members.insert(id, member.clone());
-                self.singles.push((id, ConfChangeType::AddLearnerNode));
+                self.single_changes.push((id, ConfChangeType::AddLearnerNode));
             }
             Change::Update { id, identity, address, metadata } => {
                 let given = Member { identity: *identity, address: address.clone(), ..Default::default() };
-                return self.note(*id, &given, metadata.as_ref());
+                return self.update_member(*id, &given, metadata.as_ref());
             }
             Change::Promote(id) => {
                 let identity = self.members.get(id)?.identity;
                 if self.voters.contains(id) {
                     let member = self.members.get_mut(id)?;
-                    self.is_same &= !member.seeks_vote;
-                    member.seeks_vote = false;
+                    self.is_unchanged &= !member.auto_promote;
+                    member.auto_promote = false;
                 } else {
                     // As long as a member's data directory is unknown, any node could take its place. So such a member
                     // gets no vote.
-                    if !state.members.contains_key(id) || identity == 0 || state.members[id].leaves_since > 0 {
+                    if !state.members.contains_key(id) || identity == 0 || state.members[id].leaving_since > 0 {
                         return None;
                     }
                     self.voters.insert(*id);
-                    self.members.get_mut(id)?.seeks_vote = false;
-                    self.singles.push((*id, ConfChangeType::AddNode));
+                    self.members.get_mut(id)?.auto_promote = false;
+                    self.single_changes.push((*id, ConfChangeType::AddNode));
                 }
             }
             Change::Demote(id) => {
                 let member = self.members.get_mut(id)?;
-                self.is_same &= !member.seeks_vote;
-                member.seeks_vote = false;
+                self.is_unchanged &= !member.auto_promote;
+                member.auto_promote = false;
                 if self.voters.remove(id) {
-                    self.singles.push((*id, ConfChangeType::AddLearnerNode));
+                    self.single_changes.push((*id, ConfChangeType::AddLearnerNode));
                 }
             }
             Change::Remove(id) if state.retired.contains(id) => {}
             Change::Remove(id) => {
                 state.members.get(id)?;
                 self.voters.remove(id);
-                self.singles.push((*id, ConfChangeType::RemoveNode));
+                self.single_changes.push((*id, ConfChangeType::RemoveNode));
             }
             Change::Leave(id) => {
                 let member = self.members.get_mut(id)?;
-                if member.leaves_since == 0 {
-                    (member.leaves_since, member.seeks_vote) = (index, false);
-                    self.is_same = false;
+                if member.leaving_since == 0 {
+                    (member.leaving_since, member.auto_promote) = (index, false);
+                    self.is_unchanged = false;
                 }
                 if self.voters.remove(id) {
-                    self.singles.push((*id, ConfChangeType::AddLearnerNode));
+                    self.single_changes.push((*id, ConfChangeType::AddLearnerNode));
                 }
             }
-            // Only a recovery writes this, and the model starts anew after it.
+            // Only a recovery writes this, and the model is rebuilt after a recovery.
             Change::Recover(_) => return None,
             // These changes never occur in the first group.
-            Change::Withdraw(_) | Change::Follow(_) => return None,
+            Change::Withdraw(_) | Change::PlacementVersion(_) => return None,
         }
         Some(())
     }
 
-    fn note(&mut self, id: NodeId, given: &Member, metadata: Option<&Metadata>) -> Option<()> {
+    fn update_member(&mut self, id: NodeId, given: &Member, metadata: Option<&Metadata>) -> Option<()> {
         let member = self.members.get_mut(&id)?;
         let before = member.clone();
         if given.identity != 0 {
@@ -283,7 +285,7 @@ impl Draft {
         if let Some(metadata) = metadata {
             member.metadata.clone_from(metadata);
         }
-        self.is_same &= before == *member;
+        self.is_unchanged &= before == *member;
         Some(())
     }
 }
@@ -316,25 +318,25 @@ impl Model {
 
     /// Applies the next committed entry.
     pub fn apply(&mut self, index: u64, effect: &EntryEffect) -> EntryOutcome {
-        let (outcome, gone) = match effect {
+        let (outcome, removed) = match effect {
             EntryEffect::Nothing => return EntryOutcome::Nothing,
-            EntryEffect::Leave => (EntryOutcome::Nothing, self.state.leave(index)),
-            EntryEffect::Command(header) | EntryEffect::Changes(header, ..) if !self.is_fresh(header) => {
+            EntryEffect::Leave => (EntryOutcome::Nothing, self.state.leave_joint(index)),
+            EntryEffect::Command(header) | EntryEffect::Changes(header, ..) if !self.admit_command(header) => {
                 return EntryOutcome::Nothing
             }
             EntryEffect::Command(_) => return EntryOutcome::Took,
             EntryEffect::Changes(_, None, _) => return EntryOutcome::Refused,
             EntryEffect::Changes(_, Some(changes), raft_changes) => self.state.change(index, changes, raft_changes),
         };
-        for id in gone {
+        for id in removed {
             self.sessions.remove(&id);
         }
         outcome
     }
 
-    /// Whether a command comes from a member, and is the first copy of one that its sender still waits for (rules S1 to
-    /// S3).
-    fn is_fresh(&mut self, header: &Header) -> bool {
+    /// Records a command in its sender's session, and returns whether it takes effect (rules S1 to S3). It does if the
+    /// sender is a member and still waits for the command, and no copy of it was applied before.
+    fn admit_command(&mut self, header: &Header) -> bool {
         if !self.state.members.contains_key(&header.origin) {
             return false;
         }

@@ -14,18 +14,18 @@ use crate::storage::snapshot::SnapshotName;
 const FOOTER_LEN: usize = 12;
 
 /// The maximum length of the message. With as many groups as a cluster can have, it needs less than a tenth of this.
-const BYTES_MAX: u64 = 8 << 20;
+const MESSAGE_BYTES_MAX: u64 = 8 << 20;
 
-/// Groups that the first group's table names, and of which the backup has no state.
+/// Groups that are in the first group's table of groups, but have no snapshot in the backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Missing {
+pub struct MissingGroups {
     /// Groups that were removed while the backup was made.
     pub removed: Vec<GroupId>,
     /// Groups of which no node could send a copy. In a backup of only the first group: all other groups.
     pub without_copy: Vec<GroupId>,
 }
 
-impl Missing {
+impl MissingGroups {
     /// Whether no group is missing.
     pub fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.without_copy.is_empty()
@@ -58,32 +58,38 @@ impl BackupContents {
     /// Decodes the output of [`Self::encode_end`] at the end of a file; `None` if it is not there, or does not match
     /// the file's length.
     pub fn read_end(file: &dyn Blob) -> std::io::Result<Option<Self>> {
-        let whole = file.len()?;
-        let Some(footer_at) = whole.checked_sub(FOOTER_LEN as u64) else { return Ok(None) };
+        let file_len = file.len()?;
+        let Some(footer_offset) = file_len.checked_sub(FOOTER_LEN as u64) else { return Ok(None) };
         let mut footer = [0; FOOTER_LEN];
-        read_exact(file, &mut footer, footer_at)?;
+        read_exact(file, &mut footer, footer_offset)?;
         let (length, checksum) = footer.split_at(8);
-        let bytes = length.try_into().map_or(u64::MAX, u64::from_le_bytes);
-        let Some(at) = footer_at.checked_sub(bytes).filter(|_| bytes <= BYTES_MAX) else { return Ok(None) };
-        let mut message = vec![0; usize::try_from(bytes).unwrap_or(0)];
-        read_exact(file, &mut message, at)?;
+        let message_len = length.try_into().map_or(u64::MAX, u64::from_le_bytes);
+        let Some(message_offset) = footer_offset.checked_sub(message_len).filter(|_| message_len <= MESSAGE_BYTES_MAX)
+        else {
+            return Ok(None);
+        };
+        let mut message = vec![0; usize::try_from(message_len).unwrap_or(0)];
+        read_exact(file, &mut message, message_offset)?;
         let mut hasher = Hasher::new();
         hasher.update(&message);
         hasher.update(length);
         if hasher.finalize().to_le_bytes() != *checksum {
             return Ok(None);
         }
-        let files_end = |it: &Self| it.files.iter().try_fold(0_u64, |sum, name| sum.checked_add(name.bytes));
-        Ok(Self::decode(message.as_slice()).ok().filter(|it| !it.files.is_empty() && files_end(it) == Some(at)))
+        let files_end =
+            |contents: &Self| contents.files.iter().try_fold(0_u64, |sum, name| sum.checked_add(name.bytes));
+        Ok(Self::decode(message.as_slice())
+            .ok()
+            .filter(|contents| !contents.files.is_empty() && files_end(contents) == Some(message_offset)))
     }
 }
 
-pub(super) fn read_exact(file: &dyn Blob, mut into: &mut [u8], mut offset: u64) -> std::io::Result<()> {
-    while !into.is_empty() {
-        match file.read_at(into, offset)? {
+pub(super) fn read_exact(file: &dyn Blob, mut buffer: &mut [u8], mut offset: u64) -> std::io::Result<()> {
+    while !buffer.is_empty() {
+        match file.read_at(buffer, offset)? {
             0 => return Err(std::io::ErrorKind::UnexpectedEof.into()),
             read => {
-                into = into.get_mut(read..).unwrap_or_default();
+                buffer = buffer.get_mut(read..).unwrap_or_default();
                 offset = offset.saturating_add(read as u64);
             }
         }

@@ -4,14 +4,14 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::contents::{read_exact, BackupContents, Missing};
+use super::contents::{read_exact, BackupContents, MissingGroups};
 use super::section::Section;
 use super::BackupError;
 use crate::ids::GroupId;
+use crate::storage::snapshot::complete_file::CompleteFile;
 use crate::storage::snapshot::folder::Blob;
 use crate::storage::snapshot::format::{self, HEAD_LEN};
 use crate::storage::snapshot::piece_reader::PieceReader;
-use crate::storage::snapshot::whole::WholeFile;
 use crate::storage::snapshot::{SnapshotFile, SnapshotName};
 use crate::storage::StorageError;
 
@@ -21,7 +21,7 @@ pub struct Backup {
     /// The first group's snapshot.
     pub first: Arc<dyn SnapshotFile>,
     /// The groups that the backup lists as missing. Empty if the backup is just the first group's snapshot file.
-    pub missing: Missing,
+    pub missing: MissingGroups,
     groups: Vec<(SnapshotName, Section)>,
     path: PathBuf,
 }
@@ -36,9 +36,9 @@ impl Backup {
     ///
     /// # Errors
     /// The file has changed, or cannot be read.
-    pub fn open_group(&self, at: usize) -> Option<Result<Arc<dyn SnapshotFile>, BackupError>> {
-        let (name, section) = self.groups.get(at)?;
-        let file = WholeFile::open(Arc::new(section.clone()), self.path.clone(), *name);
+    pub fn open_group(&self, position: usize) -> Option<Result<Arc<dyn SnapshotFile>, BackupError>> {
+        let (name, section) = self.groups.get(position)?;
+        let file = CompleteFile::open(Arc::new(section.clone()), self.path.clone(), *name);
         Some(file.map(|file| Arc::new(file) as Arc<dyn SnapshotFile>).map_err(BackupError::from))
     }
 }
@@ -49,20 +49,20 @@ impl Backup {
 /// The file cannot be read, is not a backup, or is damaged.
 pub fn open(path: &Path) -> Result<Backup, BackupError> {
     let blob: Arc<dyn Blob> = Arc::new(File::open(path).map_err(|error| StorageError::io(path, "open", error))?);
-    let failed = |error| StorageError::io(path, "read", error);
-    let whole = Section { file: blob.clone(), begin: 0, bytes: u64::MAX, front: Vec::new() };
-    let Some(head) = head_with_groups(blob.as_ref()).map_err(failed)? else {
-        let first = open_section(path, whole)?;
-        return Ok(Backup { first, missing: Missing::default(), groups: Vec::new(), path: path.to_path_buf() });
+    let read_error = |error| StorageError::io(path, "read", error);
+    let whole_file = Section { file: blob.clone(), start: 0, bytes: u64::MAX, original_head: Vec::new() };
+    let Some(head) = head_with_groups(blob.as_ref()).map_err(read_error)? else {
+        let first = open_section(path, whole_file)?;
+        return Ok(Backup { first, missing: MissingGroups::default(), groups: Vec::new(), path: path.to_path_buf() });
     };
-    let contents = BackupContents::read_end(blob.as_ref()).map_err(failed)?;
+    let contents = BackupContents::read_end(blob.as_ref()).map_err(read_error)?;
     let damaged = |detail: &str| BackupError::from(StorageError::damaged(path, detail));
     let contents = contents.ok_or_else(|| damaged("its end is missing or damaged"))?;
     let BackupContents { format, files, removed, without_copy } = contents;
     let (mut first, mut groups, mut begin) = (None, Vec::new(), 0_u64);
     for name in files {
         let front = if first.is_none() { format::with_version(&head, format).to_vec() } else { Vec::new() };
-        let section = Section { file: blob.clone(), begin, bytes: name.bytes, front };
+        let section = Section { file: blob.clone(), start: begin, bytes: name.bytes, original_head: front };
         let file = open_section(path, section.clone())?;
         if *file.name() != name {
             return Err(damaged(&format!("the snapshot of group {} in it is another one", name.group)));
@@ -74,7 +74,7 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
         }
     }
     let first = first.ok_or_else(|| damaged("it is empty"))?;
-    Ok(Backup { first, missing: Missing { removed, without_copy }, groups, path: path.to_path_buf() })
+    Ok(Backup { first, missing: MissingGroups { removed, without_copy }, groups, path: path.to_path_buf() })
 }
 
 /// Returns the file's head if it is that of a backup with groups.
@@ -90,10 +90,10 @@ fn head_with_groups(file: &dyn Blob) -> std::io::Result<Option<[u8; HEAD_LEN]>> 
 /// Opens a snapshot file in the backup, and checks all of it.
 fn open_section(path: &Path, section: Section) -> Result<Arc<dyn SnapshotFile>, BackupError> {
     let mut reader = PieceReader::default();
-    while reader.next(&section).map_err(|error| error.of_file(path))?.is_some() {}
+    while reader.next(&section).map_err(|error| error.into_storage_error(path))?.is_some() {}
     match (reader.parser.name(), reader.parser.head()) {
         (Some(name), Some(head)) => {
-            Ok(Arc::new(WholeFile::new(Arc::new(section), path.to_path_buf(), name, head.clone())))
+            Ok(Arc::new(CompleteFile::new(Arc::new(section), path.to_path_buf(), name, head.clone())))
         }
         _ => Err(StorageError::damaged(path, "it is incomplete").into()),
     }

@@ -11,31 +11,32 @@ use crate::storage::snapshot::folder::Blob;
 pub(super) struct Section {
     pub file: Arc<dyn Blob>,
     /// Where it begins in the file.
-    pub begin: u64,
+    pub start: u64,
     /// Its length; `u64::MAX` while it is being written.
     pub bytes: u64,
     /// Bytes that reads return in place of the section's first bytes: the original head of the first snapshot file.
-    pub front: Vec<u8>,
+    pub original_head: Vec<u8>,
 }
 
 impl fmt::Debug for Section {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Section").field("begin", &self.begin).field("bytes", &self.bytes).finish_non_exhaustive()
+        f.debug_struct("Section").field("begin", &self.start).field("bytes", &self.bytes).finish_non_exhaustive()
     }
 }
 
 impl Blob for Section {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.bytes.min(self.file.len()?.saturating_sub(self.begin)))
+        Ok(self.bytes.min(self.file.len()?.saturating_sub(self.start)))
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        let left = usize::try_from(self.bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let wanted = bytes.len().min(left);
-        let Some(bytes) = bytes.get_mut(..wanted).filter(|bytes| !bytes.is_empty()) else { return Ok(0) };
-        let front = usize::try_from(offset).ok().and_then(|offset| self.front.get(offset..)).unwrap_or_default();
+        let remaining = usize::try_from(self.bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let read_len = bytes.len().min(remaining);
+        let Some(bytes) = bytes.get_mut(..read_len).filter(|bytes| !bytes.is_empty()) else { return Ok(0) };
+        let front =
+            usize::try_from(offset).ok().and_then(|offset| self.original_head.get(offset..)).unwrap_or_default();
         if front.is_empty() {
-            return self.file.read_at(bytes, self.begin.saturating_add(offset));
+            return self.file.read_at(bytes, self.start.saturating_add(offset));
         }
         let count = front.len().min(bytes.len());
         bytes[..count].copy_from_slice(&front[..count]);
@@ -43,7 +44,7 @@ impl Blob for Section {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_at(bytes, self.begin.saturating_add(offset))
+        self.file.write_at(bytes, self.start.saturating_add(offset))
     }
 
     /// Unsupported: only a receiver that resumes a file truncates it, and a backup is never resumed.

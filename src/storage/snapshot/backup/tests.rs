@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use super::*;
 use crate::ids::GroupId;
-use crate::storage::snapshot::{Form, Head, MemoryFolder, SnapshotName, SnapshotStore as _, Store};
+use crate::storage::snapshot::{FolderStore, Head, MemoryFolder, SnapshotForm, SnapshotName, SnapshotStore as _};
 
 /// A snapshot of some chunks, and all bytes of its file.
 fn snapshot_of(group: GroupId, chunks: &[&[u8]]) -> (SnapshotName, Vec<u8>) {
-    let head = Head { group, index: 7 * group, term: 2, form: Form::Chunks, meta: b"meta".to_vec() };
-    let mut writer = Store::new(MemoryFolder::default()).create(&head).unwrap();
+    let head = Head { group, index: 7 * group, term: 2, form: SnapshotForm::Chunks, meta: b"meta".to_vec() };
+    let mut writer = FolderStore::new(MemoryFolder::default()).create(&head).unwrap();
     chunks.iter().for_each(|chunk| writer.write_chunk(chunk).unwrap());
     let file = writer.finish().unwrap();
     (*file.name(), file.read_at(0, 1 << 20).unwrap())
@@ -28,8 +28,8 @@ fn add(backup: &mut BackupWriter, (name, bytes): &(SnapshotName, Vec<u8>)) {
     file.finish().unwrap();
 }
 
-fn write(file: &Path, files: &[(SnapshotName, Vec<u8>)], missing: Missing) -> Written {
-    check_place(file).unwrap();
+fn write(file: &Path, files: &[(SnapshotName, Vec<u8>)], missing: MissingGroups) -> BackupSummary {
+    check_backup_path(file).unwrap();
     let mut writer = BackupWriter::begin(file).unwrap();
     files.iter().for_each(|it| add(&mut writer, it));
     writer.finish(missing).unwrap()
@@ -45,13 +45,13 @@ fn chunks(file: std::sync::Arc<dyn crate::storage::snapshot::SnapshotFile>) -> V
 
 #[test]
 fn a_backup_without_groups_is_the_nodes_file_under_another_name() {
-    let (home, (name, bytes)) = (tempfile::tempdir().unwrap(), snapshot());
-    let file = home.path().join("monday");
+    let (dir, (name, bytes)) = (tempfile::tempdir().unwrap(), snapshot());
+    let file = dir.path().join("monday");
     for _ in 0..2 {
-        let written = write(&file, &[(name, bytes.clone())], Missing::default());
-        assert_eq!(written, Written { bytes: name.bytes, checksum: name.checksum });
+        let written = write(&file, &[(name, bytes.clone())], MissingGroups::default());
+        assert_eq!(written, BackupSummary { bytes: name.bytes, checksum: name.checksum });
         assert_eq!(fs::read(&file).unwrap(), bytes);
-        assert_eq!(names(home.path()), ["monday"]);
+        assert_eq!(names(dir.path()), ["monday"]);
     }
     let opened = open(&file).unwrap();
     assert_eq!((opened.first.name(), opened.first.head().index, opened.groups().count()), (&name, 7, 0));
@@ -59,14 +59,14 @@ fn a_backup_without_groups_is_the_nodes_file_under_another_name() {
 }
 
 #[test]
-fn a_backup_with_groups_has_the_files_of_all_and_a_format_of_its_own() {
-    let (home, first) = (tempfile::tempdir().unwrap(), snapshot());
-    let file = home.path().join("monday");
+fn a_backup_with_groups_has_each_groups_file_and_its_own_format_version() {
+    let (dir, first) = (tempfile::tempdir().unwrap(), snapshot());
+    let file = dir.path().join("monday");
     let groups = [snapshot_of(5, &[b"five"]), snapshot_of(3, &[])];
-    let missing = Missing { removed: vec![4], without_copy: vec![6, 8] };
+    let missing = MissingGroups { removed: vec![4], without_copy: vec![6, 8] };
     let written = write(&file, &[first.clone(), groups[0].clone(), groups[1].clone()], missing.clone());
     let bytes = fs::read(&file).unwrap();
-    assert_eq!(written, Written { bytes: bytes.len() as u64, checksum: crc32fast::hash(&bytes) });
+    assert_eq!(written, BackupSummary { bytes: bytes.len() as u64, checksum: crc32fast::hash(&bytes) });
     let opened = open(&file).unwrap();
     assert_eq!((opened.first.name(), opened.groups().collect::<Vec<_>>()), (&first.0, vec![5, 3]));
     assert_eq!(opened.missing, missing);
@@ -76,17 +76,17 @@ fn a_backup_with_groups_has_the_files_of_all_and_a_format_of_its_own() {
     assert_eq!(chunks(opened.first), [b"one".to_vec(), vec![], b"three".to_vec()]);
     // A release that reads only plain snapshot files refuses the backup: its parser stops at the head.
     let mut parser = crate::storage::snapshot::format::Parser::default();
-    let newer = parser.feed(&mut bytes.as_slice()).unwrap_err();
-    let error = BackupError::from(newer.of_file(&file)).to_string();
+    let damage = parser.feed(&mut bytes.as_slice()).unwrap_err();
+    let error = BackupError::from(damage.to_storage_error(&file)).to_string();
     assert!(error.ends_with("monday has format 2, and this aioraft reads formats up to 1: upgrade it"), "{error}");
 }
 
 #[test]
 fn damage_anywhere_in_a_backup_with_groups_is_noticed() {
-    let home = tempfile::tempdir().unwrap();
-    let file = home.path().join("monday");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("monday");
     let (first, five, six) = (snapshot(), snapshot_of(5, &[b"five"]), snapshot_of(6, &[b"six!"]));
-    write(&file, &[first.clone(), five.clone(), six.clone()], Missing::default());
+    write(&file, &[first.clone(), five.clone(), six.clone()], MissingGroups::default());
     let bytes = fs::read(&file).unwrap();
     let refused = |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
@@ -109,9 +109,9 @@ fn damage_anywhere_in_a_backup_with_groups_is_noticed() {
 }
 
 #[test]
-fn a_file_that_has_broken_off_is_begun_again() {
-    let home = tempfile::tempdir().unwrap();
-    let file = home.path().join("monday");
+fn an_interrupted_snapshot_file_is_overwritten_by_the_next() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("monday");
     let (first, long, short) = (snapshot(), snapshot_of(5, &[&[7; 5000]]), snapshot_of(5, &[b"five"]));
     let mut writer = BackupWriter::begin(&file).unwrap();
     add(&mut writer, &first);
@@ -119,15 +119,15 @@ fn a_file_that_has_broken_off_is_begun_again() {
     broken.write(&long.1[..4000]).unwrap();
     drop(broken);
     add(&mut writer, &short);
-    writer.finish(Missing::default()).unwrap();
+    writer.finish(MissingGroups::default()).unwrap();
     let opened = open(&file).unwrap();
     assert_eq!(chunks(opened.open_group(0).unwrap().unwrap()), [b"five".to_vec()]);
 }
 
 #[test]
 fn what_breaks_off_or_is_damaged_leaves_the_last_backup() {
-    let (home, (name, bytes)) = (tempfile::tempdir().unwrap(), snapshot());
-    let file = home.path().join("monday");
+    let (dir, (name, bytes)) = (tempfile::tempdir().unwrap(), snapshot());
+    let file = dir.path().join("monday");
     fs::write(&file, &bytes).unwrap();
     let mut damaged = bytes.clone();
     damaged[60] ^= 1;
@@ -140,26 +140,26 @@ fn what_breaks_off_or_is_damaged_leaves_the_last_backup() {
             false => written.unwrap(),
         }
         drop(writer);
-        assert_eq!((names(home.path()), fs::read(&file).unwrap()), (vec!["monday".into()], bytes.clone()));
+        assert_eq!((names(dir.path()), fs::read(&file).unwrap()), (vec!["monday".into()], bytes.clone()));
     }
 }
 
 #[test]
-fn two_at_once_do_not_write_into_one_file() {
-    let (home, first) = (tempfile::tempdir().unwrap(), snapshot());
-    let file = home.path().join("monday");
+fn a_second_concurrent_backup_to_one_path_is_refused() {
+    let (dir, first) = (tempfile::tempdir().unwrap(), snapshot());
+    let file = dir.path().join("monday");
     let mut writer = BackupWriter::begin(&file).unwrap();
     let Err(error) = BackupWriter::begin(&file) else { panic!("it is let in") };
     assert!(error.to_string().contains("another backup is being written"), "{error}");
     add(&mut writer, &first);
-    writer.finish(Missing::default()).unwrap();
+    writer.finish(MissingGroups::default()).unwrap();
     assert!(open(&file).is_ok());
 }
 
 #[test]
-fn what_is_no_backup_is_neither_read_nor_replaced() {
-    let (home, (_, bytes)) = (tempfile::tempdir().unwrap(), snapshot());
-    let file = home.path().join("letter");
+fn a_file_that_is_not_a_backup_is_neither_read_nor_replaced() {
+    let (dir, (_, bytes)) = (tempfile::tempdir().unwrap(), snapshot());
+    let file = dir.path().join("letter");
     for (content, reason) in [
         (b"Dear Ann, this is a letter, and by no means anything else".as_slice(), "it is not a snapshot file"),
         (&bytes[..bytes.len() - 1], "it is incomplete"),
@@ -170,13 +170,13 @@ fn what_is_no_backup_is_neither_read_nor_replaced() {
         assert!(error.contains(reason) && error.contains("letter"), "{error}");
     }
     fs::write(&file, b"Dear Ann").unwrap();
-    for (place, reason) in [
+    for (path, reason) in [
         (file.clone(), "something other"),
-        (home.path().to_path_buf(), "is a directory"),
-        (home.path().join("none/monday"), "no such directory"),
+        (dir.path().to_path_buf(), "is a directory"),
+        (dir.path().join("none/monday"), "no such directory"),
         (PathBuf::from("/dev/null"), "is not a regular file"),
     ] {
-        let error = check_place(&place).unwrap_err().to_string();
+        let error = check_backup_path(&path).unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
     }
 }

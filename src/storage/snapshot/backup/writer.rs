@@ -8,22 +8,22 @@ use std::sync::Arc;
 
 use crc32fast::Hasher;
 
-use super::contents::{read_exact, BackupContents, Missing};
-use super::place::Place;
+use super::contents::{read_exact, BackupContents, MissingGroups};
+use super::path::BackupPath;
 use super::section::Section;
 use super::BackupError;
 use crate::storage::snapshot::buffered_writer::SYNC_BYTES;
 use crate::storage::snapshot::folder::{Blob, Folder};
 use crate::storage::snapshot::format::{self, HEAD_LEN};
-use crate::storage::snapshot::store::Store;
+use crate::storage::snapshot::store::FolderStore;
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotReceiver, SnapshotStore};
 use crate::storage::StorageError;
 
 /// A backup that is being written to a temporary file. If it is dropped before it has finished, an earlier backup stays
 /// unchanged.
 pub struct BackupWriter {
-    place: Place,
-    part: Arc<PartFile>,
+    place: BackupPath,
+    part: Arc<TemporaryFile>,
     /// The snapshot files that are complete, in their order.
     files: Vec<SnapshotName>,
     /// The total length of these files.
@@ -31,9 +31,9 @@ pub struct BackupWriter {
     is_published: bool,
 }
 
-/// A complete backup file.
+/// The length and checksum of a complete backup file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct BackupSummary {
     /// Its length.
     pub bytes: u64,
     /// Its CRC-32.
@@ -46,22 +46,24 @@ impl BackupWriter {
     /// # Errors
     /// The file cannot be written.
     pub fn begin(file: &std::path::Path) -> Result<Self, BackupError> {
-        let place = Place::new(file);
-        super::check_place(&place.part())?;
-        let created = place.create().map_err(|error| StorageError::snapshot(place.part(), "create", error))?;
-        let part = Arc::new(PartFile { file: created, unsynced: AtomicU64::new(0) });
+        let place = BackupPath::new(file);
+        super::check_backup_path(&place.temporary_path())?;
+        let created =
+            place.create().map_err(|error| StorageError::snapshot_io(place.temporary_path(), "create", error))?;
+        let part = Arc::new(TemporaryFile { file: created, unsynced: AtomicU64::new(0) });
         Ok(Self { place, part, files: Vec::new(), bytes: 0, is_published: false })
     }
 
-    /// Begins the next snapshot file: first that of the first group, and then those of the others. If the previous
+    /// Begins the next snapshot file. The first group's file must come before the others. If the previous
     /// [`FileWriter`] was dropped before it had finished, the new file overwrites its bytes.
     ///
     /// # Errors
     /// The file cannot be written.
     pub fn add(&mut self, name: &SnapshotName) -> Result<FileWriter<'_>, BackupError> {
-        let section = Section { file: self.part.clone(), begin: self.bytes, bytes: u64::MAX, front: Vec::new() };
-        let folder = SectionFolder { part: self.place.part(), section: Arc::new(section) };
-        let receiver = Store::new(folder).receive(name)?;
+        let section =
+            Section { file: self.part.clone(), start: self.bytes, bytes: u64::MAX, original_head: Vec::new() };
+        let folder = SectionFolder { part: self.place.temporary_path(), section: Arc::new(section) };
+        let receiver = FolderStore::new(folder).receive(name)?;
         Ok(FileWriter { backup: self, receiver })
     }
 
@@ -70,32 +72,37 @@ impl BackupWriter {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn finish(mut self, missing: Missing) -> Result<Written, BackupError> {
-        let failed = |operation, error| StorageError::snapshot(self.place.part(), operation, error);
-        let mut written = Written { bytes: self.bytes, checksum: self.files.first().map_or(0, |name| name.checksum) };
+    pub fn finish(mut self, missing: MissingGroups) -> Result<BackupSummary, BackupError> {
+        let io_error = |operation, error| StorageError::snapshot_io(self.place.temporary_path(), operation, error);
+        let mut written =
+            BackupSummary { bytes: self.bytes, checksum: self.files.first().map_or(0, |name| name.checksum) };
         // Cuts off the bytes of a snapshot file that was not finished.
-        self.part.truncate(self.bytes).map_err(|error| failed("shorten", error))?;
+        self.part.truncate(self.bytes).map_err(|error| io_error("shorten", error))?;
         if self.files.len() > 1 || !missing.is_empty() {
-            written = self.write_contents(missing).map_err(|error| failed("write", error))?;
+            written = self.write_contents(missing).map_err(|error| io_error("write", error))?;
         }
-        self.part.file.sync_all().map_err(|error| failed("sync", error))?;
-        self.place.publish().map_err(|error| failed("rename", error))?;
+        self.part.file.sync_all().map_err(|error| io_error("sync", error))?;
+        self.place.publish().map_err(|error| io_error("rename", error))?;
         self.is_published = true;
         Ok(written)
     }
 
     /// Writes the parts that only a backup with groups has: the list of its files, and its format version in the head.
-    fn write_contents(&self, Missing { removed, without_copy }: Missing) -> io::Result<Written> {
-        let mut former = [0; HEAD_LEN];
-        read_exact(self.part.as_ref(), &mut former, 0)?;
-        let head = format::with_version(&former, format::BACKUP_VERSION);
-        let contents =
-            BackupContents { format: format::version_of(&former), files: self.files.clone(), removed, without_copy };
+    fn write_contents(&self, MissingGroups { removed, without_copy }: MissingGroups) -> io::Result<BackupSummary> {
+        let mut original_head = [0; HEAD_LEN];
+        read_exact(self.part.as_ref(), &mut original_head, 0)?;
+        let head = format::with_version(&original_head, format::BACKUP_VERSION);
+        let contents = BackupContents {
+            format: format::version_of(&original_head),
+            files: self.files.clone(),
+            removed,
+            without_copy,
+        };
         let end = contents.encode_end();
         self.part.write_at(&end, self.bytes)?;
         self.part.write_at(&head, 0)?;
-        let checksum = checksum(&former, &head, &self.files, &end);
-        Ok(Written { bytes: self.bytes.saturating_add(end.len() as u64), checksum })
+        let checksum = backup_checksum(&original_head, &head, &self.files, &end);
+        Ok(BackupSummary { bytes: self.bytes.saturating_add(end.len() as u64), checksum })
     }
 }
 
@@ -103,31 +110,31 @@ impl Drop for BackupWriter {
     fn drop(&mut self) {
         if !self.is_published {
             // If this fails, the next backup overwrites the file.
-            let _ = fs::remove_file(self.place.part());
+            let _ = fs::remove_file(self.place.temporary_path());
         }
     }
 }
 
-/// Computes the CRC-32 of a backup from those of its files, so that the backup need not be read again. `former` is the
-/// original head of the first file, which `head` has replaced.
-fn checksum(former: &[u8], head: &[u8], files: &[SnapshotName], end: &[u8]) -> u32 {
-    let mut whole = Hasher::new();
-    whole.update(head);
-    for (at, name) in files.iter().enumerate() {
+/// Computes the CRC-32 of a backup from the checksums of its files, so that the backup need not be read again. In the
+/// backup, `head` has replaced the first file's `original_head`.
+fn backup_checksum(original_head: &[u8], head: &[u8], files: &[SnapshotName], end: &[u8]) -> u32 {
+    let mut hasher = Hasher::new();
+    hasher.update(head);
+    for (position, name) in files.iter().enumerate() {
         let (mut checksum, mut bytes) = (name.checksum, name.bytes);
-        if at == 0 {
-            bytes = bytes.saturating_sub(former.len() as u64);
-            // Removes `former` from the first file's checksum. CRC-32 is linear: the checksum of the file is that of
-            // `former`, shifted by the length of the rest, XOR the checksum of the rest.
-            let mut beginning = Hasher::new();
-            beginning.update(former);
-            beginning.combine(&Hasher::new_with_initial_len(0, bytes));
-            checksum ^= beginning.finalize();
+        if position == 0 {
+            bytes = bytes.saturating_sub(original_head.len() as u64);
+            // Removes `original_head` from the first file's checksum. CRC-32 is linear: the file's checksum is that of
+            // `original_head`, shifted by the length of the rest, XOR the checksum of the rest.
+            let mut shifted_head = Hasher::new();
+            shifted_head.update(original_head);
+            shifted_head.combine(&Hasher::new_with_initial_len(0, bytes));
+            checksum ^= shifted_head.finalize();
         }
-        whole.combine(&Hasher::new_with_initial_len(checksum, bytes));
+        hasher.combine(&Hasher::new_with_initial_len(checksum, bytes));
     }
-    whole.update(end);
-    whole.finalize()
+    hasher.update(end);
+    hasher.finalize()
 }
 
 /// Writes one of the snapshot files.
@@ -163,12 +170,12 @@ impl FileWriter<'_> {
 }
 
 /// The temporary file. It skips syncs until [`SYNC_BYTES`] are unsynced: a backup can hold thousands of small files.
-struct PartFile {
+struct TemporaryFile {
     file: File,
     unsynced: AtomicU64,
 }
 
-impl Blob for PartFile {
+impl Blob for TemporaryFile {
     fn len(&self) -> io::Result<u64> {
         Blob::len(&self.file)
     }
@@ -195,7 +202,7 @@ impl Blob for PartFile {
     }
 }
 
-/// A directory for [`Store`], in which a section of the backup is the only file. Renaming does nothing:
+/// A directory for [`FolderStore`], in which a section of the backup is the only file. Renaming does nothing:
 /// [`BackupWriter::finish`] renames the whole backup.
 struct SectionFolder {
     part: PathBuf,

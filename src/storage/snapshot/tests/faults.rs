@@ -12,10 +12,10 @@ use crate::storage::snapshot::folder::Folder;
 /// Long enough for several writes to the file.
 const LENGTHS: [usize; 4] = [257 << 10, 0, 256 << 10, 10];
 
-/// A directory with an older snapshot, which a record names, and that snapshot.
-fn folder() -> (FaultyFolder, SnapshotName) {
+/// A directory with an older snapshot, and that snapshot's name. The tests treat it as the one that the log names.
+fn folder_with_snapshot() -> (FaultyFolder, SnapshotName) {
     let folder = FaultyFolder::default();
-    let name = *write(&Store::new(folder.clone()), &head(3, Form::Chunks), &chunks(&[50])).name();
+    let name = *write(&FolderStore::new(folder.clone()), &head(3, SnapshotForm::Chunks), &chunks(&[50])).name();
     (folder, name)
 }
 
@@ -31,30 +31,31 @@ fn try_receive(store: &dyn SnapshotStore, name: &SnapshotName, bytes: &[u8]) -> 
     receiver.finish().map(drop)
 }
 
-/// Checks that each file with the name of a complete one is complete, and that the older snapshot is there.
-fn all_are_whole(folder: &FaultyFolder, older: &SnapshotName) -> usize {
-    let store = Store::new(folder.clone());
+/// Checks that each `.snapshot` file is complete, and that the older snapshot exists. Returns how many files hold the
+/// new snapshot.
+fn check_complete_files(folder: &FaultyFolder, older: &SnapshotName) -> usize {
+    let store = FolderStore::new(folder.clone());
     assert_eq!(read(&store.open(older).unwrap()), chunks(&[50]));
     let names = folder.names().into_iter().filter_map(|text| match FileName::parse(&text) {
-        Some(FileName::Whole(name)) => Some(name),
+        Some(FileName::Complete(name)) => Some(name),
         _ => None,
     });
     names.map(|name| read(&store.open(&name).unwrap()).len()).filter(|chunks| *chunks == LENGTHS.len()).count()
 }
 
 /// Runs `f` with a crash at each of its steps. Checks the files that a kill and several power losses leave.
-fn crash_everywhere(
-    f: impl Fn(&Store) -> Result<(), StorageError>,
+fn crash_at_each_step(
+    f: impl Fn(&FolderStore) -> Result<(), StorageError>,
     check: impl Fn(&FaultyFolder, &SnapshotName, bool, &str),
 ) -> u64 {
     for step in 0.. {
-        let (folder, older) = folder();
-        folder.plan(step, Fault::Crash);
-        let result = f(&Store::new(folder.clone()));
-        assert_eq!(result.is_err(), folder.is_hit(), "step {step}: {result:?}");
+        let (folder, older) = folder_with_snapshot();
+        folder.inject_fault(step, Fault::Crash);
+        let result = f(&FolderStore::new(folder.clone()));
+        assert_eq!(result.is_err(), folder.has_fault_fired(), "step {step}: {result:?}");
         for seed in 0..12 {
-            let left = folder.after(seed > 0, &mut Rng::with_seed(seed));
-            check(&left, &older, result.is_ok(), &format!("step {step}, seed {seed}"));
+            let surviving = folder.after_crash(seed > 0, &mut Rng::with_seed(seed));
+            check(&surviving, &older, result.is_ok(), &format!("step {step}, seed {seed}"));
         }
         if result.is_ok() {
             return step;
@@ -64,18 +65,18 @@ fn crash_everywhere(
 }
 
 #[test]
-fn d1_a_crash_at_any_step_of_taking_leaves_nothing_that_counts_or_the_whole() {
-    let taken = head(4, Form::Chunks);
-    let steps = crash_everywhere(
-        |store| try_write(store, &taken).map(drop),
-        |left, older, is_finished, place| {
-            let whole = all_are_whole(left, older);
-            assert!(whole == 1 || !is_finished, "{place}: it was durable, and is gone");
-            let store = Store::new(left.clone());
+fn d1_a_crash_at_any_step_of_writing_leaves_a_complete_snapshot_or_none() {
+    let new_head = head(4, SnapshotForm::Chunks);
+    let steps = crash_at_each_step(
+        |store| try_write(store, &new_head).map(drop),
+        |left, older, is_finished, case| {
+            let complete = check_complete_files(left, older);
+            assert!(complete == 1 || !is_finished, "{case}: it was durable, and is gone");
+            let store = FolderStore::new(left.clone());
             store.retain(&[*older]).unwrap();
-            assert_eq!(left.names().len(), 1, "{place}: a leftover stayed");
-            let again = try_write(&store, &taken).unwrap();
-            assert!(read(&store.open(&again).unwrap()) == chunks(&LENGTHS), "{place}");
+            assert_eq!(left.names().len(), 1, "{case}: a leftover stayed");
+            let again = try_write(&store, &new_head).unwrap();
+            assert!(read(&store.open(&again).unwrap()) == chunks(&LENGTHS), "{case}");
         },
     );
     // Create, some writes, sync, rename, sync.
@@ -83,36 +84,39 @@ fn d1_a_crash_at_any_step_of_taking_leaves_nothing_that_counts_or_the_whole() {
 }
 
 #[test]
-fn d1_a_crash_at_any_step_of_receiving_leaves_what_can_be_gone_on_with() {
-    let sent = write(&in_memory(), &head(4, Form::Chunks), &chunks(&LENGTHS));
+fn d1_receiving_can_resume_after_a_crash_at_any_step() {
+    let sent = write(&in_memory(), &head(4, SnapshotForm::Chunks), &chunks(&LENGTHS));
     let (name, bytes) = (*sent.name(), bytes_of(&sent));
-    let went_on = std::cell::Cell::new(0);
-    let steps = crash_everywhere(
+    let resumed = std::cell::Cell::new(0);
+    let steps = crash_at_each_step(
         |store| try_receive(store, &name, &bytes),
-        |left, older, is_finished, place| {
-            let whole = all_are_whole(left, older);
-            assert!(whole == 1 || !is_finished, "{place}: it was durable, and is gone");
-            let store = Store::new(left.clone());
+        |left, older, is_finished, case| {
+            let complete = check_complete_files(left, older);
+            assert!(complete == 1 || !is_finished, "{case}: it was durable, and is gone");
+            let store = FolderStore::new(left.clone());
             // A partly received file is kept while its index is the highest.
             store.retain(&[*older]).unwrap();
-            went_on.set(went_on.get() + u64::from(store.receive(&name).unwrap().offset() > 0));
+            resumed.set(resumed.get() + u64::from(store.receive(&name).unwrap().offset() > 0));
             try_receive(&store, &name, &bytes).unwrap();
             // The receiver syncs the existing file again.
-            let left = left.after(true, &mut Rng::with_seed(1));
-            assert!(bytes_of(&Store::new(left).open(&name).unwrap()) == bytes, "{place}");
+            let left = left.after_crash(true, &mut Rng::with_seed(1));
+            assert!(bytes_of(&FolderStore::new(left).open(&name).unwrap()) == bytes, "{case}");
         },
     );
-    assert!(steps >= 6 && went_on.get() > 15, "{steps} steps, {} times something was left", went_on.get());
+    assert!(steps >= 6 && resumed.get() > 15, "{steps} steps, {} times something was left", resumed.get());
 }
 
 /// Runs `f` with a disk error at each of its steps.
-fn fail_everywhere(f: impl Fn(&Store) -> Result<(), StorageError>, check: impl Fn(&FaultyFolder, &SnapshotName, u64)) {
+fn fail_at_each_step(
+    f: impl Fn(&FolderStore) -> Result<(), StorageError>,
+    check: impl Fn(&FaultyFolder, &SnapshotName, u64),
+) {
     for step in 0.. {
-        let (folder, older) = folder();
+        let (folder, older) = folder_with_snapshot();
         for kind in [ErrorKind::StorageFull, ErrorKind::Other] {
-            folder.plan(step, Fault::Error(kind));
-            match f(&Store::new(folder.clone())) {
-                Ok(()) if !folder.is_hit() => return assert!(step > 5),
+            folder.inject_fault(step, Fault::Error(kind));
+            match f(&FolderStore::new(folder.clone())) {
+                Ok(()) if !folder.has_fault_fired() => return assert!(step > 5),
                 Ok(()) => panic!("step {step}: a failure was passed over"),
                 Err(StorageError::SnapshotDiskFull { path, .. }) if kind == ErrorKind::StorageFull => {
                     assert!(path.to_string_lossy().contains("rough/0000"), "{}", path.display());
@@ -122,44 +126,44 @@ fn fail_everywhere(f: impl Fn(&Store) -> Result<(), StorageError>, check: impl F
                 }
                 Err(error) => panic!("step {step}: {error}"),
             }
-            all_are_whole(&folder, &older);
+            check_complete_files(&folder, &older);
             check(&folder, &older, step);
         }
     }
 }
 
 #[test]
-fn a_failure_at_any_step_of_taking_harms_nothing_and_is_got_over() {
-    let taken = head(4, Form::Chunks);
-    fail_everywhere(
-        |store| try_write(store, &taken).map(drop),
+fn a_failure_at_any_step_of_writing_damages_nothing_and_a_retry_succeeds() {
+    let new_head = head(4, SnapshotForm::Chunks);
+    fail_at_each_step(
+        |store| try_write(store, &new_head).map(drop),
         |folder, older, step| {
             let parts = folder.names().iter().filter(|name| name.ends_with(".part")).count();
             assert_eq!(parts, 0, "step {step}: the room is not given back");
-            let store = Store::new(folder.clone());
-            let name = try_write(&store, &taken).unwrap();
+            let store = FolderStore::new(folder.clone());
+            let name = try_write(&store, &new_head).unwrap();
             // A finished snapshot is durable, even after earlier errors.
-            let left = folder.after(true, &mut Rng::with_seed(step));
-            assert!(read(&Store::new(left).open(&name).unwrap()) == chunks(&LENGTHS), "step {step}");
+            let left = folder.after_crash(true, &mut Rng::with_seed(step));
+            assert!(read(&FolderStore::new(left).open(&name).unwrap()) == chunks(&LENGTHS), "step {step}");
             store.retain(&[*older]).unwrap();
-            Store::new(folder.clone()).retain(&[*older]).unwrap();
+            FolderStore::new(folder.clone()).retain(&[*older]).unwrap();
             assert_eq!(folder.names().len(), 1);
         },
     );
 }
 
 #[test]
-fn a_failure_at_any_step_of_receiving_harms_nothing_and_is_got_over() {
-    let sent = write(&in_memory(), &head(4, Form::Chunks), &chunks(&LENGTHS));
+fn a_failure_at_any_step_of_receiving_damages_nothing_and_a_retry_succeeds() {
+    let sent = write(&in_memory(), &head(4, SnapshotForm::Chunks), &chunks(&LENGTHS));
     let (name, bytes) = (*sent.name(), bytes_of(&sent));
-    fail_everywhere(
+    fail_at_each_step(
         |store| try_receive(store, &name, &bytes),
         |folder, older, step| {
-            let store = Store::new(folder.clone());
+            let store = FolderStore::new(folder.clone());
             try_receive(&store, &name, &bytes).unwrap();
-            let left = folder.after(true, &mut Rng::with_seed(step));
-            assert!(bytes_of(&Store::new(left).open(&name).unwrap()) == bytes, "step {step}");
-            Store::new(folder.clone()).retain(&[*older]).unwrap();
+            let left = folder.after_crash(true, &mut Rng::with_seed(step));
+            assert!(bytes_of(&FolderStore::new(left).open(&name).unwrap()) == bytes, "step {step}");
+            FolderStore::new(folder.clone()).retain(&[*older]).unwrap();
             assert_eq!(folder.names().len(), 1);
         },
     );
@@ -168,49 +172,49 @@ fn a_failure_at_any_step_of_receiving_harms_nothing_and_is_got_over() {
 /// The kernel drops data that it has failed to write, so a later sync can succeed without it.
 #[test]
 fn after_a_failed_step_a_file_is_never_finished() {
-    let bytes = bytes_of(&write(&in_memory(), &head(4, Form::Chunks), &chunks(&LENGTHS)));
+    let bytes = bytes_of(&write(&in_memory(), &head(4, SnapshotForm::Chunks), &chunks(&LENGTHS)));
     for step in 1..4 {
-        let (folder, _) = folder();
-        let store = Store::new(folder.clone());
-        let mut writer = store.create(&head(4, Form::Chunks)).unwrap();
-        folder.plan(step - 1, Fault::Error(ErrorKind::Other));
+        let (folder, _) = folder_with_snapshot();
+        let store = FolderStore::new(folder.clone());
+        let mut writer = store.create(&head(4, SnapshotForm::Chunks)).unwrap();
+        folder.inject_fault(step - 1, Fault::Error(ErrorKind::Other));
         // The caller ignores errors until the end.
         chunks(&LENGTHS).iter().for_each(|chunk| drop(writer.write_chunk(chunk)));
         assert!(writer.finish().is_err(), "step {step}");
         assert_eq!(folder.names().len(), 1, "step {step}");
 
-        let name = *write(&in_memory(), &head(4, Form::Chunks), &chunks(&LENGTHS)).name();
+        let name = *write(&in_memory(), &head(4, SnapshotForm::Chunks), &chunks(&LENGTHS)).name();
         let mut receiver = store.receive(&name).unwrap();
-        folder.plan(step - 1, Fault::Error(ErrorKind::Other));
+        folder.inject_fault(step - 1, Fault::Error(ErrorKind::Other));
         bytes.chunks(50_000).for_each(|slice| drop(receiver.write(slice)));
         assert!(receiver.finish().is_err(), "step {step}");
         assert_eq!(folder.names().len(), 1, "step {step}: what may not be on the disk was kept");
     }
 }
 
-/// The log may name the file.
+/// The file must stay, because the log may already name a snapshot with the same content.
 #[test]
-fn a_failure_behind_the_rename_leaves_the_file() {
-    let (folder, older) = folder();
-    let store = Store::new(folder.clone());
-    let mut writer = store.create(&head(3, Form::Chunks)).unwrap();
+fn a_failure_after_the_rename_leaves_the_file() {
+    let (folder, older) = folder_with_snapshot();
+    let store = FolderStore::new(folder.clone());
+    let mut writer = store.create(&head(3, SnapshotForm::Chunks)).unwrap();
     writer.write_chunk(&chunks(&[50])[0]).unwrap();
     // The steps before it: write, sync, rename.
-    folder.plan(3, Fault::Error(ErrorKind::Other));
+    folder.inject_fault(3, Fault::Error(ErrorKind::Other));
     let error = writer.finish().unwrap_err();
     assert!(error.to_string().contains("cannot sync the directory of rough/0000"), "{error}");
     assert_eq!(read(&store.open(&older).unwrap()), chunks(&[50]));
 }
 
 #[test]
-fn a_file_that_cannot_be_removed_does_not_keep_the_others() {
-    let (folder, older) = folder();
-    let store = Store::new(folder.clone());
+fn retain_removes_the_other_files_if_one_cannot_be_removed() {
+    let (folder, older) = folder_with_snapshot();
+    let store = FolderStore::new(folder.clone());
     for index in 4..7 {
-        write(&store, &head(index, Form::Chunks), &[]);
+        write(&store, &head(index, SnapshotForm::Chunks), &[]);
     }
-    let store = Store::new(folder.clone());
-    folder.plan(1, Fault::Error(ErrorKind::PermissionDenied));
+    let store = FolderStore::new(folder.clone());
+    folder.inject_fault(1, Fault::Error(ErrorKind::PermissionDenied));
     let error = store.retain(&[older]).unwrap_err();
     assert!(matches!(&error, StorageError::SnapshotFailed { operation: "remove", .. }), "{error}");
     assert_eq!(folder.names().len(), 2);
@@ -221,30 +225,30 @@ fn a_file_that_cannot_be_removed_does_not_keep_the_others() {
 /// Without the check, each attempt would fill the disk, and the log needs it too.
 #[test]
 fn a_snapshot_that_does_not_fit_on_the_disk_is_not_begun() {
-    let (folder, older) = folder();
-    let elsewhere = Store::new(MemoryFolder::default());
-    let sent = write(&elsewhere, &head(9, Form::Chunks), &chunks(&LENGTHS));
+    let (folder, older) = folder_with_snapshot();
+    let sender = FolderStore::new(MemoryFolder::default());
+    let sent = write(&sender, &head(9, SnapshotForm::Chunks), &chunks(&LENGTHS));
     let bytes = bytes_of(&sent);
     let used = older.bytes;
-    folder.limit(used + sent.name().bytes - 1);
-    let store = Store::new(folder.clone());
+    folder.set_disk_size(used + sent.name().bytes - 1);
+    let store = FolderStore::new(folder.clone());
     let refused = store.receive(sent.name()).err().unwrap();
     assert!(matches!(refused, StorageError::SnapshotDiskFull { .. }), "{refused}");
     assert_eq!(folder.names().len(), 1);
 
     // A part of it is there already, so the rest fits.
-    folder.limit(used + sent.name().bytes);
+    folder.set_disk_size(used + sent.name().bytes);
     let receive_half = || store.receive(sent.name()).unwrap().write(&bytes[..bytes.len() / 2]).unwrap();
     receive_half();
     assert!(store.receive(sent.name()).unwrap().offset() > 0);
 
     // A damaged partial file does not count against the free space.
-    folder.open(&FileName::Received(*sent.name()).to_string()).unwrap().write_at(&[0], 0).unwrap();
+    folder.open(&FileName::Receiving(*sent.name()).to_string()).unwrap().write_at(&[0], 0).unwrap();
     assert_eq!(store.receive(sent.name()).unwrap().offset(), 0);
     receive_half();
 
     // The peer now sends a newer snapshot: the partial file of the older one is removed to make room.
-    let newer = write(&elsewhere, &head(10, Form::Chunks), &chunks(&LENGTHS));
+    let newer = write(&sender, &head(10, SnapshotForm::Chunks), &chunks(&LENGTHS));
     assert_eq!(newer.name().bytes, sent.name().bytes);
     try_receive(&store, newer.name(), &bytes_of(&newer)).unwrap();
     assert_eq!(folder.names().len(), 2);
@@ -253,8 +257,8 @@ fn a_snapshot_that_does_not_fit_on_the_disk_is_not_begun() {
 #[test]
 fn a_large_file_is_synced_slice_by_slice() {
     let folder = FaultyFolder::default();
-    let store = Store::new(folder.clone());
-    let mut writer = store.create(&head(1, Form::Chunks)).unwrap();
+    let store = FolderStore::new(folder.clone());
+    let mut writer = store.create(&head(1, SnapshotForm::Chunks)).unwrap();
     let mut largest = 0;
     for _ in 0..40 {
         writer.write_chunk(&vec![1; 1 << 20]).unwrap();

@@ -27,7 +27,7 @@ pub(super) enum Fault {
 #[derive(Default)]
 struct State {
     files: Vec<Contents>,
-    /// The current directory.
+    /// The directory's current entries: each name with its index in `files`.
     names: BTreeMap<String, usize>,
     /// The directory at its last sync.
     durable_names: BTreeMap<String, usize>,
@@ -46,7 +46,7 @@ struct Contents {
     bytes: Vec<u8>,
     durable: Vec<u8>,
     /// A sync has failed. The bytes that it should have written stay in the cache, and never reach the disk.
-    is_lost: bool,
+    has_failed_sync: bool,
 }
 
 #[derive(Clone)]
@@ -57,7 +57,7 @@ enum Change {
 }
 
 impl Change {
-    fn make(&self, names: &mut BTreeMap<String, usize>) {
+    fn apply(&self, names: &mut BTreeMap<String, usize>) {
         match self {
             Self::Create(name, file) => {
                 names.insert(name.clone(), *file);
@@ -76,19 +76,19 @@ impl Change {
 
 impl FaultyFolder {
     /// Limits the disk to this size. The limit affects only the reported free space: writes still succeed.
-    pub fn limit(&self, disk_bytes: u64) {
+    pub fn set_disk_size(&self, disk_bytes: u64) {
         self.0.lock().disk_bytes = disk_bytes;
     }
 
     /// Plans a fault at a step, counted from now.
-    pub fn plan(&self, step: u64, fault: Fault) {
+    pub fn inject_fault(&self, step: u64, fault: Fault) {
         let mut state = self.0.lock();
         state.fault = Some((state.steps + step, fault));
         state.is_hit = false;
     }
 
     /// Whether the planned fault has happened.
-    pub fn is_hit(&self) -> bool {
+    pub fn has_fault_fired(&self) -> bool {
         self.0.lock().is_hit
     }
 
@@ -105,27 +105,27 @@ impl FaultyFolder {
 
     /// The directory that the next start finds: complete after a kill; after power loss, all that was synced and some
     /// of the rest.
-    pub fn after(&self, power_fails: bool, rng: &mut Rng) -> Self {
+    pub fn after_crash(&self, power_fails: bool, rng: &mut Rng) -> Self {
         let state = self.0.lock();
         let mut names = state.names.clone();
         let mut files = state.files.clone();
         if power_fails {
             // The directory has its unsynced changes up to some point, in their order.
             names.clone_from(&state.durable_names);
-            state.unsynced[..rng.usize(..=state.unsynced.len())].iter().for_each(|change| change.make(&mut names));
-            files.iter_mut().for_each(|file| file.bytes = torn(file, rng));
+            state.unsynced[..rng.usize(..=state.unsynced.len())].iter().for_each(|change| change.apply(&mut names));
+            files.iter_mut().for_each(|file| file.bytes = torn_contents(file, rng));
         }
         for file in &mut files {
             file.durable.clone_from(&file.bytes);
-            file.is_lost = false;
+            file.has_failed_sync = false;
         }
         Self(Arc::new(Mutex::new(State { files, durable_names: names.clone(), names, ..Default::default() })))
     }
 }
 
-/// Each sector has its synced or its written content, and so has the length.
-fn torn(file: &Contents, rng: &mut Rng) -> Vec<u8> {
-    if file.is_lost || file.bytes == file.durable {
+/// A file's bytes after a power loss. Each sector, and the file's length, is either as last synced or as last written.
+fn torn_contents(file: &Contents, rng: &mut Rng) -> Vec<u8> {
+    if file.has_failed_sync || file.bytes == file.durable {
         return file.durable.clone();
     }
     let length = if rng.bool() { file.bytes.len() } else { file.durable.len() };
@@ -140,7 +140,7 @@ fn torn(file: &Contents, rng: &mut Rng) -> Vec<u8> {
 }
 
 impl State {
-    /// Counts a step. Returns whether to carry it out completely or partly.
+    /// Counts a step. Returns true if it is carried out completely, and false if the process crashes during it.
     fn step(&mut self) -> io::Result<bool> {
         if self.has_crashed {
             return Err(io::Error::other("crashed"));
@@ -165,23 +165,23 @@ impl State {
         if !self.step()? {
             // The last step may have been carried out.
             if self.steps % 2 == 0 {
-                change.make(&mut self.names);
+                change.apply(&mut self.names);
                 self.unsynced.push(change);
             }
             return Err(io::Error::other("crashed"));
         }
-        change.make(&mut self.names);
+        change.apply(&mut self.names);
         self.unsynced.push(change);
         Ok(())
     }
 }
 
-struct Open(FaultyFolder, usize);
+struct OpenFile(FaultyFolder, usize);
 
 impl FaultyFolder {
     fn get(&self, name: &str) -> io::Result<Arc<dyn Blob>> {
         match self.0.lock().names.get(name) {
-            Some(file) => Ok(Arc::new(Open(self.clone(), *file))),
+            Some(file) => Ok(Arc::new(OpenFile(self.clone(), *file))),
             None => Err(io::ErrorKind::NotFound.into()),
         }
     }
@@ -201,7 +201,7 @@ impl Folder for FaultyFolder {
         state.files.push(Contents::default());
         let file = state.files.len() - 1;
         state.change(Change::Create(name.to_owned(), file))?;
-        Ok(Arc::new(Open(self.clone(), file)))
+        Ok(Arc::new(OpenFile(self.clone(), file)))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn Blob>> {
@@ -241,7 +241,7 @@ impl Folder for FaultyFolder {
     }
 }
 
-impl Blob for Open {
+impl Blob for OpenFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.0 .0.lock().files[self.1].bytes.len() as u64)
     }
@@ -287,14 +287,14 @@ impl Blob for Open {
         let file = &mut state.files[self.1];
         match result {
             Ok(true) => {
-                if !file.is_lost {
+                if !file.has_failed_sync {
                     file.durable.clone_from(&file.bytes);
                 }
                 Ok(())
             }
             Ok(false) => Err(io::Error::other("crashed")),
             Err(error) => {
-                file.is_lost |= !has_crashed;
+                file.has_failed_sync |= !has_crashed;
                 Err(error)
             }
         }

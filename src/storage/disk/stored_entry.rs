@@ -19,18 +19,18 @@ use super::records::VERSION;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct StoredEntry {
     pub entry: Entry,
-    unknown: UnknownFields,
+    unknown_fields: UnknownFields,
 }
 
 impl StoredEntry {
     pub fn new(entry: Entry) -> Self {
-        Self { entry, unknown: UnknownFields::default() }
+        Self { entry, unknown_fields: UnknownFields::default() }
     }
 }
 
-/// Marks a group with [`StoredEntry`]s for raft-engine.
+/// raft-engine's type parameter for a group of ordinary [`StoredEntry`]s.
 pub(super) struct Entries;
-/// Marks a group with a probe entry for raft-engine: an empty [`StoredEntry`] (see the `block_cache` module).
+/// raft-engine's type parameter for a group with a probe: an empty [`StoredEntry`] (see the `block_cache` module).
 pub(super) struct Probes;
 
 impl MessageExt for Entries {
@@ -49,15 +49,15 @@ impl MessageExt for Probes {
     }
 }
 
-fn invalid(what: impl ToString) -> io::Error {
+fn invalid_data(what: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
 fn read_entry(bytes: &[u8]) -> io::Result<Entry> {
     match bytes.split_first() {
-        Some((&VERSION, entry)) => Entry::decode(entry).map_err(invalid),
-        Some((found, _)) => Err(invalid(format!("an entry of format {found}; this aioraft reads {VERSION}"))),
-        None => Err(invalid("an entry without bytes")),
+        Some((&VERSION, entry)) => Entry::decode(entry).map_err(invalid_data),
+        Some((found, _)) => Err(invalid_data(format!("an entry of format {found}; this aioraft reads {VERSION}"))),
+        None => Err(invalid_data("an entry without bytes")),
     }
 }
 
@@ -83,7 +83,7 @@ impl Message for StoredEntry {
 
     fn write_to_vec(&self, bytes: &mut Vec<u8>) -> ProtobufResult<()> {
         bytes.push(VERSION);
-        self.entry.encode(bytes).map_err(invalid)?;
+        self.entry.encode(bytes).map_err(invalid_data)?;
         Ok(())
     }
 
@@ -105,11 +105,11 @@ impl Message for StoredEntry {
     }
 
     fn get_unknown_fields(&self) -> &UnknownFields {
-        &self.unknown
+        &self.unknown_fields
     }
 
     fn mut_unknown_fields(&mut self) -> &mut UnknownFields {
-        &mut self.unknown
+        &mut self.unknown_fields
     }
 
     fn as_any(&self) -> &dyn std::any::Any {

@@ -2,7 +2,7 @@
 //!
 //! Entries after the backup are lost. But programs and durable state machines may have stored their indexes, terms and
 //! fencing tokens, to compare them with later ones. So the log starts at an index and a term that the former cluster
-//! cannot have reached ([`beyond`]). This also holds if one backup is restored twice.
+//! cannot have reached ([`start_position`]). This also holds if one backup is restored twice.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::engine::membership::{Member, Membership, RECOVERY_SHIFT};
 use crate::engine::snapshot::Meta;
 use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::backup::BackupError;
-use crate::storage::snapshot::{self, Form, Head, SnapshotFile, SnapshotStore};
+use crate::storage::snapshot::{self, Head, SnapshotFile, SnapshotForm, SnapshotStore};
 use crate::storage::GroupWrite;
 
-/// 2026-01-01, which is earlier than the first backup.
+/// 2026-01-01, in seconds since 1970. No backup is older than this.
 pub(super) const EPOCH_S: u64 = 1_767_225_600;
 /// The latest valid date, in 2094: a later clock counts as wrong. The indexes that are derived from later dates would
 /// come close to the limit of fencing tokens.
@@ -38,7 +38,7 @@ const LOST_RECOVERIES: u64 = 4;
 const INDEX_AND_TERM_MAX: u64 = 1 << 48;
 
 /// The parameters of a restore that are the same for all groups.
-pub(super) struct Renewal<'a> {
+pub(super) struct RestoreParams<'a> {
     /// The backup.
     pub file: &'a Path,
     /// The founder of the new cluster.
@@ -50,7 +50,7 @@ pub(super) struct Renewal<'a> {
 }
 
 /// A restored group, and its members and table of groups in the backup.
-pub(super) struct Renewed {
+pub(super) struct RestoredGroup {
     pub new: NewGroup,
     /// The former members.
     pub former: Membership,
@@ -64,22 +64,23 @@ pub(super) struct NewGroup {
     /// The log begins after this index, whose term is `term`.
     pub begin: u64,
     term: u64,
-    form: Form,
+    form: SnapshotForm,
     pub meta: Meta,
 }
 
-impl Renewal<'_> {
+impl RestoreParams<'_> {
     /// Determines where the log of a group begins, and with which state of the engine.
-    pub fn begin(&self, snapshot: &dyn SnapshotFile, expected: GroupId) -> Result<Renewed, RestoreError> {
+    pub fn plan_group(&self, snapshot: &dyn SnapshotFile, expected: GroupId) -> Result<RestoredGroup, RestoreError> {
         let Head { group, index, term, form, meta } = snapshot.head();
-        let of_file = |source| RestoreError::Meta { file: self.file.to_path_buf(), source };
-        let mut meta = Meta::decode(meta).map_err(of_file)?;
-        let position = beyond(*index, *term, self.wall_ns)?.filter(|_| *group == expected);
-        let impossible = || RestoreError::Place { file: self.file.to_path_buf(), index: *index, term: *term };
-        let (begin, term) = position.ok_or_else(impossible)?;
+        let meta_error = |source| RestoreError::Meta { file: self.file.to_path_buf(), source };
+        let mut meta = Meta::decode(meta).map_err(meta_error)?;
+        let position = start_position(*index, *term, self.wall_ns)?.filter(|_| *group == expected);
+        let position_error =
+            || RestoreError::InvalidPosition { file: self.file.to_path_buf(), index: *index, term: *term };
+        let (begin, term) = position.ok_or_else(position_error)?;
         let (former, groups) = (meta.membership.clone(), std::mem::take(&mut meta.groups));
-        let meta = begin_anew(meta, self.id, self.identity, begin);
-        Ok(Renewed { new: NewGroup { group: *group, begin, term, form: *form, meta }, former, groups })
+        let meta = initial_meta(meta, self.id, self.identity, begin);
+        Ok(RestoredGroup { new: NewGroup { group: *group, begin, term, form: *form, meta }, former, groups })
     }
 }
 
@@ -100,7 +101,7 @@ impl NewGroup {
             group,
             truncated: Some((begin, term)),
             hard_state: Some(HardState { term, vote: 0, commit: begin }),
-            records: vec![(snapshot::RECORD.to_vec(), name.encode_to_vec())],
+            records: vec![(snapshot::SNAPSHOT_RECORD_KEY.to_vec(), name.encode_to_vec())],
             ..Default::default()
         })
     }
@@ -109,26 +110,26 @@ impl NewGroup {
 /// Returns the index and the term at which the new cluster begins. Both are derived from the date. No earlier cluster
 /// with this state has reached them, unless it has averaged more than 61,000 entries or one term a second since it
 /// began. `None` if they are too high for fencing tokens.
-pub(super) fn beyond(index: u64, term: u64, wall_ns: u64) -> Result<Option<(u64, u64)>, RestoreError> {
+pub(super) fn start_position(index: u64, term: u64, wall_ns: u64) -> Result<Option<(u64, u64)>, RestoreError> {
     let wall_s = wall_ns / 1_000_000_000;
     if !(EPOCH_S..LATEST_S).contains(&wall_s) {
         return Err(RestoreError::Clock(wall_s));
     }
-    let by_date = (wall_ns - EPOCH_S * 1_000_000_000) >> NS_PER_ENTRY_BITS;
-    let begin = index.saturating_add(LOST_ENTRIES).max(by_date);
+    let index_from_date = (wall_ns - EPOCH_S * 1_000_000_000) >> NS_PER_ENTRY_BITS;
+    let begin = index.saturating_add(LOST_ENTRIES).max(index_from_date);
     let term = term.saturating_add(1).max(wall_s - EPOCH_S);
     Ok((begin < INDEX_AND_TERM_MAX && term < INDEX_AND_TERM_MAX).then_some((begin, term)))
 }
 
 /// Returns the engine's state for a cluster of only this node, without the sessions and locks of the former one.
-pub(super) fn begin_anew(meta: Meta, id: NodeId, identity: Identity, index: u64) -> Meta {
+pub(super) fn initial_meta(meta: Meta, id: NodeId, identity: Identity, index: u64) -> Meta {
     let Meta { timestamp_ns, mut coordination, keys, membership, .. } = meta;
     let recoveries = membership.recoveries().saturating_add(LOST_RECOVERIES);
     let position = LogPosition { index, timestamp_ns, recoveries };
     // When a holder's claims end, the next waiting claim gets the lock. So the loop runs until no holder is left. The
     // state of timers is kept, because each firing must be claimed only once (rule L2).
-    while let Some(held) = coordination.held(1, None).pop() {
-        coordination.leave(position, held.holder.owner);
+    while let Some(held) = coordination.list_held(1, None).pop() {
+        coordination.release_all(position, held.holder.owner);
     }
     let members = [(id, Member { identity, ..Default::default() })].into();
     let incarnation = recoveries << RECOVERY_SHIFT;

@@ -9,10 +9,10 @@ use crate::engine::{Engine, NodeId};
 use crate::mutants::{self, Mutant};
 
 /// The key of a member's name in its metadata.
-pub const NAME: &str = "name";
+pub const NAME_KEY: &str = "name";
 
-/// What the decision depends on.
-pub struct Initiative<'a> {
+/// Chooses the next automatic membership change from these inputs.
+pub struct AutoChanges<'a> {
     /// The engine, with the members at its applied index.
     pub engine: &'a Engine,
     /// This node's record, and what it knows about its peers.
@@ -25,23 +25,27 @@ pub struct Initiative<'a> {
     pub is_connected: &'a dyn Fn(NodeId) -> bool,
 }
 
-impl Initiative<'_> {
+impl AutoChanges<'_> {
     /// Returns the next change to request; `None` if there is nothing to change, or no leader.
     pub fn next(&self) -> Option<Vec<Change>> {
         self.engine.leader().0?;
-        self.newcomer().or_else(|| self.moved()).map(|change| vec![change]).or_else(|| self.promotion())
+        self.bind_new_member()
+            .or_else(|| self.update_own_member())
+            .map(|change| vec![change])
+            .or_else(|| self.request_promotion())
     }
 
     fn id(&self) -> NodeId {
         self.members.record.id
     }
 
-    fn newcomer(&self) -> Option<Change> {
+    /// On the leader: returns the change that binds a connected member's id to its data directory, if that is missing.
+    fn bind_new_member(&self) -> Option<Change> {
         if self.engine.leader().0 != Some(self.id()) {
             return None;
         }
         let Members { formation, record, .. } = self.members;
-        let unbound = formation.others().into_iter().filter(|id| formation.unbound(*id));
+        let unbound = formation.peer_ids().into_iter().filter(|id| formation.lacks_identity(*id));
         let mut bindings = unbound.filter(|id| (self.is_connected)(*id)).filter_map(|id| {
             let identity = record.peers.get(&id)?.identity;
             Some(Change::Update { id, identity, address: String::new(), metadata: None })
@@ -53,68 +57,69 @@ impl Initiative<'_> {
     /// The same change removes the former member of this name. That member's data directory is lost: otherwise this
     /// node would have continued as that member. A former member without a name, such as a founder that was lost early,
     /// is recognised by its address.
-    fn promotion(&self) -> Option<Vec<Change>> {
+    fn request_promotion(&self) -> Option<Vec<Change>> {
         let (me, name, advertised) = (self.id(), self.name?, &self.members.advertise);
         let membership = self.engine.membership();
-        if !membership.members.get(&me)?.seeks_vote {
+        if !membership.members.get(&me)?.auto_promote {
             return None;
         }
-        let namesakes = membership.members.iter().filter(|(id, member)| {
-            let is_gone = **id != me && !(self.is_connected)(**id);
-            let is_here = !member.address.is_empty() && member.address == *advertised;
-            let is_same = member.metadata.get(NAME).map_or(is_here, |known| known == name);
+        let predecessors = membership.members.iter().filter(|(id, member)| {
+            let is_disconnected = **id != me && !(self.is_connected)(**id);
+            let has_same_address = !member.address.is_empty() && member.address == *advertised;
+            let is_predecessor = member.metadata.get(NAME_KEY).map_or(has_same_address, |known| known == name);
             // A member that is already leaving is skipped: it has no vote, and the leader removes it. That removal can
             // take long if a group has lost its majority, and must not delay the promotion.
-            is_gone && member.leaves_since == 0 && (is_same || mutants::on(Mutant::DisplaceAnybody))
+            is_disconnected && member.leaving_since == 0 && (is_predecessor || mutants::on(Mutant::DisplaceAnybody))
         });
-        let gone = namesakes.map(|(id, _)| Change::Remove(*id));
-        Some(std::iter::once(Change::Promote(me)).chain(gone).collect())
+        let removals = predecessors.map(|(id, _)| Change::Remove(*id));
+        Some(std::iter::once(Change::Promote(me)).chain(removals).collect())
     }
 
-    fn moved(&self) -> Option<Change> {
+    /// Returns the change that corrects this node's own address, metadata or identity in the log, if one is needed.
+    fn update_own_member(&self) -> Option<Change> {
         let known = self.engine.membership().members.get(&self.id())?;
         let Members { record, advertise, .. } = self.members;
-        let metadata = unknown(self.name, self.metadata, &known.metadata);
-        correction(record.id, record.identity, advertise, metadata, known)
+        let metadata = metadata_update(self.name, self.metadata, &known.metadata);
+        member_update(record.id, record.identity, advertise, metadata, known)
     }
 }
 
 /// Returns the metadata that the log should contain for a node with this name and its `own` metadata; `None` if they
 /// equal `known`, the metadata in the log.
-fn unknown(name: Option<&String>, own: Option<&Metadata>, known: &Metadata) -> Option<Metadata> {
+fn metadata_update(name: Option<&String>, own: Option<&Metadata>, known: &Metadata) -> Option<Metadata> {
     let mut metadata = own.unwrap_or(known).clone();
-    metadata.extend(name.map(|name| (NAME.into(), name.clone())));
+    metadata.extend(name.map(|name| (NAME_KEY.into(), name.clone())));
     (metadata != *known).then_some(metadata)
 }
 
 /// Returns the change that corrects a node's address, metadata and data directory in the log; `None` if they are right.
 /// Normally the leader binds the data directory. The node does so itself only if none is bound: the node was added
 /// without an identity, and the cluster was recovered from this node before a leader had bound its directory.
-fn correction(
+fn member_update(
     id: NodeId,
     identity: Identity,
     advertise: &String,
     metadata: Option<Metadata>,
     known: &Member,
 ) -> Option<Change> {
-    let is_elsewhere = !known.address.is_empty() && !advertise.is_empty() && known.address != *advertise;
+    let has_moved = !known.address.is_empty() && !advertise.is_empty() && known.address != *advertise;
     let is_unbound = known.identity == 0;
     let identity = if is_unbound { identity } else { 0 };
-    let differs = is_elsewhere || metadata.is_some() || is_unbound;
+    let differs = has_moved || metadata.is_some() || is_unbound;
     differs.then(|| Change::Update { id, identity, address: advertise.clone(), metadata })
 }
 
 /// Returns a running member that has this name and another data directory than `identity`. While that member runs, no
 /// other node may take its name.
-pub fn runs_under(
+pub fn running_member_named(
     name: &str,
     identity: Identity,
     membership: &Membership,
-    runs: impl Fn(NodeId) -> bool,
+    is_running: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
-    let is_namesake = |member: &Member| member.metadata.get(NAME).is_some_and(|known| known == name);
-    let others = membership.members.iter().filter(|(_, member)| member.identity != identity && is_namesake(member));
-    others.map(|(id, _)| *id).find(|id| runs(*id))
+    let has_name = |member: &Member| member.metadata.get(NAME_KEY).is_some_and(|known| known == name);
+    let others = membership.members.iter().filter(|(_, member)| member.identity != identity && has_name(member));
+    others.map(|(id, _)| *id).find(|id| is_running(*id))
 }
 
 #[cfg(test)]
@@ -124,12 +129,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_corrects_what_the_log_says_of_it() {
-        let named = |name: &str| BTreeMap::from([(NAME.to_string(), name.to_string())]);
+    fn a_node_corrects_its_address_name_and_identity_in_the_log() {
+        let named = |name: &str| BTreeMap::from([(NAME_KEY.to_string(), name.to_string())]);
         let known = Member { identity: 7, address: "here:1".into(), metadata: named("a"), ..Member::default() };
         let found = |advertise: &str, name: &str, known: &Member| {
-            let metadata = unknown(Some(&name.to_string()), None, &known.metadata);
-            correction(3, 7, &advertise.to_string(), metadata, known)
+            let metadata = metadata_update(Some(&name.to_string()), None, &known.metadata);
+            member_update(3, 7, &advertise.to_string(), metadata, known)
         };
         let update = |identity, address: &str, metadata| {
             Some(Change::Update { id: 3, identity, address: address.into(), metadata })
@@ -145,12 +150,16 @@ mod tests {
     fn a_nodes_own_metadata_replace_those_in_the_log() {
         let zone = |text: &str| BTreeMap::from([("zone".to_string(), text.to_string())]);
         let (known, own, name) = (zone("b"), zone("a"), "app-1".to_string());
-        assert_eq!(unknown(None, None, &known), None, "it says nothing");
-        assert_eq!(unknown(None, Some(&own), &known).as_ref(), Some(&own));
-        assert_eq!(unknown(None, Some(&own), &own), None, "they know");
-        assert_eq!(unknown(None, Some(&Metadata::new()), &known), Some(Metadata::new()), "there is nothing to say");
-        let named = unknown(Some(&name), Some(&own), &known).unwrap();
-        assert_eq!((named.get(NAME), named.get("zone"), named.len()), (Some(&name), own.get("zone"), 2));
-        assert_eq!(unknown(Some(&name), Some(&own), &named), None, "they know its name as well");
+        assert_eq!(metadata_update(None, None, &known), None, "the node has no metadata of its own");
+        assert_eq!(metadata_update(None, Some(&own), &known).as_ref(), Some(&own));
+        assert_eq!(metadata_update(None, Some(&own), &own), None, "the log has these metadata");
+        assert_eq!(
+            metadata_update(None, Some(&Metadata::new()), &known),
+            Some(Metadata::new()),
+            "empty metadata replace the old"
+        );
+        let named = metadata_update(Some(&name), Some(&own), &known).unwrap();
+        assert_eq!((named.get(NAME_KEY), named.get("zone"), named.len()), (Some(&name), own.get("zone"), 2));
+        assert_eq!(metadata_update(Some(&name), Some(&own), &named), None, "the log has the name too");
     }
 }

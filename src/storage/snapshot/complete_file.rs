@@ -11,14 +11,14 @@ use super::{Head, SnapshotFile, SnapshotName};
 use crate::storage::StorageError;
 
 /// The open file.
-pub(super) struct WholeFile {
+pub(super) struct CompleteFile {
     blob: Arc<dyn Blob>,
     path: PathBuf,
     name: SnapshotName,
     head: Head,
 }
 
-impl WholeFile {
+impl CompleteFile {
     /// A file whose content was already checked.
     pub fn new(blob: Arc<dyn Blob>, path: PathBuf, name: SnapshotName, head: Head) -> Self {
         Self { blob, path, name, head }
@@ -33,7 +33,7 @@ impl WholeFile {
         }
         let mut reader = PieceReader::default();
         while !reader.parser.has_meta() {
-            if reader.next(blob.as_ref()).map_err(|error| error.of_file(&path))?.is_none() {
+            if reader.next(blob.as_ref()).map_err(|error| error.into_storage_error(&path))?.is_none() {
                 return Err(StorageError::damaged(&path, "it ends before the application's state"));
             }
         }
@@ -53,13 +53,13 @@ pub(super) fn is_head_of(head: &Head, name: &SnapshotName) -> bool {
     (head.group, head.index, head.term) == (name.group, name.index, name.term)
 }
 
-impl fmt::Debug for WholeFile {
+impl fmt::Debug for CompleteFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("WholeFile").field(&self.path).finish()
+        f.debug_tuple("CompleteFile").field(&self.path).finish()
     }
 }
 
-impl SnapshotFile for WholeFile {
+impl SnapshotFile for CompleteFile {
     fn name(&self) -> &SnapshotName {
         &self.name
     }
@@ -89,16 +89,16 @@ impl SnapshotFile for WholeFile {
 
 /// Iterates over the application's chunks.
 struct Chunks {
-    file: Arc<WholeFile>,
+    file: Arc<CompleteFile>,
     reader: PieceReader,
     is_done: bool,
 }
 
 impl Chunks {
     fn read(&mut self) -> Result<Option<Vec<u8>>, StorageError> {
-        let WholeFile { blob, path, name, .. } = self.file.as_ref();
+        let CompleteFile { blob, path, name, .. } = self.file.as_ref();
         let mut chunk = Vec::new();
-        while let Some(piece) = self.reader.next(blob.as_ref()).map_err(|error| error.of_file(path))? {
+        while let Some(piece) = self.reader.next(blob.as_ref()).map_err(|error| error.into_storage_error(path))? {
             if piece.kind == PieceKind::Chunk {
                 chunk.extend_from_slice(self.reader.parser.payload());
                 if !piece.is_continued {

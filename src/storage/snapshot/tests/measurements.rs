@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 use super::*;
 
 /// A value of this process from `/proc/self/status`, in KiB.
-fn memory_kib(which: &str) -> u64 {
+fn memory_kib(key: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|line| line.starts_with(which)).unwrap();
+    let line = status.lines().find(|line| line.starts_with(key)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// `cargo test --release --no-default-features --lib -- --ignored --nocapture figures_of_a_gibibyte`
+/// `cargo test --release --no-default-features --lib -- --ignored --nocapture measure_a_gibibyte`
 #[test]
 #[ignore = "a measurement, of the whole process's memory"]
-fn figures_of_a_gibibyte_of_chunks() {
+fn measure_a_gibibyte_of_chunks() {
     const CHUNK_BYTES: usize = 4 << 20;
     const CHUNKS: usize = 256;
     let dir = tempfile::tempdir_in(".").unwrap();
@@ -22,16 +22,16 @@ fn figures_of_a_gibibyte_of_chunks() {
     let (store, to) = (on_disk(dir.path()), on_disk(other.path()));
     let mut chunk: Vec<u8> = (0..CHUNK_BYTES).map(|at| (at * 7 + at / 255) as u8).collect();
     let before = memory_kib("VmRSS");
-    let mut most = 0;
+    let mut peak_kib = 0;
     let mut print = |what: &str, took: Duration| {
-        most = memory_kib("VmHWM") - before;
+        peak_kib = memory_kib("VmHWM") - before;
         let speed = (CHUNK_BYTES * CHUNKS) as f64 / took.as_secs_f64() / f64::from(1 << 20);
-        println!("{what}: {speed:.0} MiB/s, memory grew by {most} KiB at most so far");
+        println!("{what}: {speed:.0} MiB/s, memory grew by {peak_kib} KiB at most so far");
     };
 
     let start = Instant::now();
     let mut slowest = Duration::ZERO;
-    let mut writer = store.create(&head(1, Form::Chunks)).unwrap();
+    let mut writer = store.create(&head(1, SnapshotForm::Chunks)).unwrap();
     for number in 0..CHUNKS {
         chunk[0] = number as u8;
         let start = Instant::now();
@@ -71,5 +71,5 @@ fn figures_of_a_gibibyte_of_chunks() {
     let start = Instant::now();
     to.open(file.name()).unwrap();
     println!("opened in {:?}", start.elapsed());
-    assert!(most < 64 << 10, "memory grew by {most} KiB");
+    assert!(peak_kib < 64 << 10, "memory grew by {peak_kib} KiB");
 }

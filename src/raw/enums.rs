@@ -76,7 +76,7 @@ impl<'a, 'py, E: Enumerated> FromPyObject<'a, 'py> for Member<E> {
     }
 }
 
-macro_rules! enumerated {
+macro_rules! int_enums {
     ($($(#[$doc:meta])* $name:ident: $count:literal,)*) => {$(
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ macro_rules! enumerated {
     )*};
 }
 
-enumerated! {
+int_enums! {
     /// The type of an entry.
     EntryType: 3,
     /// The type of a message.
@@ -117,7 +117,7 @@ enumerated! {
     VoteResult: 3,
 }
 
-macro_rules! between {
+macro_rules! enum_conversions {
     ($name:ident and $rust:ty: $($variant:ident),*) => {
         impl From<$rust> for Member<$name> {
             fn from(value: $rust) -> Self {
@@ -133,10 +133,10 @@ macro_rules! between {
     };
 }
 
-between!(StateRole and ::raft::StateRole: Follower, Candidate, Leader, PreCandidate);
-between!(ProgressState and ::raft::ProgressState: Probe, Replicate, Snapshot);
-between!(ReadOnlyOption and ::raft::ReadOnlyOption: Safe, LeaseBased);
-between!(SnapshotStatus and ::raft::SnapshotStatus: Finish, Failure);
+enum_conversions!(StateRole and ::raft::StateRole: Follower, Candidate, Leader, PreCandidate);
+enum_conversions!(ProgressState and ::raft::ProgressState: Probe, Replicate, Snapshot);
+enum_conversions!(ReadOnlyOption and ::raft::ReadOnlyOption: Safe, LeaseBased);
+enum_conversions!(SnapshotStatus and ::raft::SnapshotStatus: Finish, Failure);
 
 impl VoteResult {
     /// There is no majority yet.
@@ -147,7 +147,7 @@ impl VoteResult {
     pub const WON: Member<Self> = Member(2, PhantomData);
 
     /// Converts raft-rs' result, whose type is not public.
-    pub fn of(result: impl std::fmt::Debug) -> Member<Self> {
+    pub fn from_raft(result: impl std::fmt::Debug) -> Member<Self> {
         match format!("{result:?}").as_str() {
             "Pending" => Self::PENDING,
             "Lost" => Self::LOST,

@@ -6,12 +6,12 @@ use crate::engine::{GroupId, NodeId};
 impl Node {
     /// Why the cluster is not formed yet.
     pub fn why_not_formed(&self, routes: &dyn Routes) -> String {
-        let missing = self.members.borrow().formation.missing();
+        let missing = self.members.borrow().formation.missing_founders();
         let missing = missing.into_iter().filter(|peer| *peer != self.id).map(|peer| {
-            let trouble = self
-                .trouble(peer, routes)
+            let reason = self
+                .why_not_connected(peer, routes)
                 .unwrap_or_else(|| "connected, but has not stored the list of members yet".into());
-            format!("node {peer}: {trouble}")
+            format!("node {peer}: {reason}")
         });
         let missing = missing.collect::<Vec<_>>().join("; ");
         if missing.is_empty() {
@@ -21,18 +21,18 @@ impl Node {
     }
 
     /// Why there is no connection to `peer`; `None` if there is one.
-    pub fn trouble(&self, peer: NodeId, routes: &dyn Routes) -> Option<String> {
+    pub fn why_not_connected(&self, peer: NodeId, routes: &dyn Routes) -> Option<String> {
         if routes.is_connected(peer) {
             return None;
         }
-        let trouble = routes.trouble(peer).unwrap_or_else(|| "no connection yet".into());
-        // A node that joined through seeds got its list from them. Its user did not write it, so differences are not
-        // reported.
-        let listed = self.settings.name.is_none().then_some(&self.settings.listed);
-        let difference = listed.and_then(|listed| self.members.borrow().difference(peer, listed));
+        let reason = routes.dial_error(peer).unwrap_or_else(|| "no connection yet".into());
+        // A node that joined through seeds got its list of members from them. The user did not write that list, so its
+        // differences from the log are not reported.
+        let listed = self.settings.name.is_none().then_some(&self.settings.listed_members);
+        let difference = listed.and_then(|listed| self.members.borrow().describe_address_mismatch(peer, listed));
         Some(match difference {
-            Some(difference) => format!("{trouble} ({difference})"),
-            None => trouble,
+            Some(difference) => format!("{reason} ({difference})"),
+            None => reason,
         })
     }
 
@@ -41,7 +41,7 @@ impl Node {
         if !self.members.borrow().formation.is_formed() {
             return Some(self.why_not_formed(routes));
         }
-        let missing = self.not_connected(routes)?;
+        let missing = self.describe_disconnected_members(routes)?;
         Some(match self.replica.engine.leader().0 {
             None => format!("there was no leader; {missing}"),
             Some(leader) => format!("node {leader} leads; {missing}"),
@@ -49,11 +49,11 @@ impl Node {
     }
 
     /// The members without a connection, and why they have none; `None` if all are connected.
-    pub(super) fn not_connected(&self, routes: &dyn Routes) -> Option<String> {
-        let peers = self.others().into_iter();
-        let trouble = peers.filter_map(|peer| Some(format!("node {peer}: {}", self.trouble(peer, routes)?)));
-        let trouble = trouble.collect::<Vec<_>>().join("; ");
-        (!trouble.is_empty()).then(|| format!("not connected to {trouble}"))
+    pub(super) fn describe_disconnected_members(&self, routes: &dyn Routes) -> Option<String> {
+        let peers = self.other_members().into_iter();
+        let reasons = peers.filter_map(|peer| Some(format!("node {peer}: {}", self.why_not_connected(peer, routes)?)));
+        let reasons = reasons.collect::<Vec<_>>().join("; ");
+        (!reasons.is_empty()).then(|| format!("not connected to {reasons}"))
     }
 
     pub(super) fn log_leader(&self, group: GroupId, term: u64, leader: Option<NodeId>) {
