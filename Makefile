@@ -36,8 +36,8 @@ STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release --confi
 DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --features echo --group build --extras cli,objects
 
 # Type checks of the programs in README and docs. They are marked as nightly, but a test that is named always runs.
-SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_hold_their_types \
-	tests/python/documents/test_tutorial.py::test_its_programs_hold_their_types
+SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_the_documents_pass_mypy \
+	tests/python/documents/test_tutorial.py::test_the_programs_in_the_tutorial_pass_mypy
 
 # The number of seeds that `make sim` runs.
 SEEDS ?= 1000

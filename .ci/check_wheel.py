@@ -50,13 +50,13 @@ asyncio.run(main())
 
 def main() -> None:
     compare_requirements()
-    wheel = newest(sys.argv[1])
-    look_into(wheel)
+    wheel = newest_wheel(sys.argv[1])
+    check_contents(wheel)
     install(wheel.resolve())
     print(f"{wheel} runs where no cargo is on PATH")
 
 
-def newest(folder: str) -> pathlib.Path:
+def newest_wheel(folder: str) -> pathlib.Path:
     wheels = sorted(pathlib.Path(folder).glob("aioraft-*.whl"), key=lambda path: path.stat().st_mtime)
     if not wheels:
         sys.exit(f"there is no wheel in {folder}")
@@ -73,7 +73,7 @@ def compare_requirements() -> None:
         sys.exit("pyproject.toml: build-system.requires and the group build differ: let both name the same")
 
 
-def look_into(path: pathlib.Path) -> None:
+def check_contents(path: pathlib.Path) -> None:
     with zipfile.ZipFile(path) as wheel:
         missing = [name for name in EXPECTED if name not in wheel.namelist()]
         if missing:
@@ -85,9 +85,9 @@ def look_into(path: pathlib.Path) -> None:
         if not licenses:
             sys.exit(f"{path} has no LICENSE")
         *_, platform = path.stem.split("-")
-        if wrong := what_is_wrong(platform, wheel.read("aioraft/_core.abi3.so")):
-            sys.exit(f"{path}: its extension module {wrong}")
-    print(f"{path} holds what it should")
+        if problem := what_is_wrong(platform, wheel.read("aioraft/_core.abi3.so")):
+            sys.exit(f"{path}: its extension module {problem}")
+    print(f"{path} has the expected files")
 
 
 def what_is_wrong(platform: str, module: bytes) -> str | None:
@@ -103,9 +103,9 @@ def what_is_wrong(platform: str, module: bytes) -> str | None:
         return f"is for {system} on {machine or f'machine {number}'}"
     versions = re.findall(rb"GLIBC_(\d+)\.(\d+)", module)
     needed = max(((int(major), int(minor)) for major, minor in versions), default=(0, 0))
-    promised = re.search(r"manylinux_(\d+)_(\d+)", platform)
-    most = (int(promised[1]), int(promised[2])) if promised else (0, 0) if "musllinux" in platform else needed
-    return f"needs glibc {needed[0]}.{needed[1]}" if needed > most else None
+    manylinux = re.search(r"manylinux_(\d+)_(\d+)", platform)
+    allowed = (int(manylinux[1]), int(manylinux[2])) if manylinux else (0, 0) if "musllinux" in platform else needed
+    return f"needs glibc {needed[0]}.{needed[1]}" if needed > allowed else None
 
 
 def install(wheel: pathlib.Path) -> None:
@@ -120,9 +120,9 @@ def install(wheel: pathlib.Path) -> None:
             ["python", "program.py"],
             ["aioraft", "inspect", "data"],
         ):
-            done = subprocess.run([programs / command[0], *command[1:]], cwd=folder, env=environment, check=False)
-            if done.returncode != 0:
-                sys.exit(f"{wheel}, installed by itself: `{' '.join(command)}` ends with {done.returncode}")
+            result = subprocess.run([programs / command[0], *command[1:]], cwd=folder, env=environment, check=False)
+            if result.returncode != 0:
+                sys.exit(f"{wheel}, installed by itself: `{' '.join(command)}` ends with {result.returncode}")
 
 
 if __name__ == "__main__":

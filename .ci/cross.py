@@ -31,13 +31,13 @@ DEBIAN_SOURCES: Final = pathlib.Path("/usr/lib/rustlib/src/rust/library/std")
 
 
 def has_library(rustc: str, target: str) -> bool:
-    """Tell whether a compiler has the standard library of a target."""
-    asked = [rustc, "--print", "target-libdir", "--target", target]
-    folder = pathlib.Path(subprocess.run(asked, capture_output=True, text=True, check=True).stdout.strip())
+    """Return whether a compiler has the standard library of a target."""
+    command = [rustc, "--print", "target-libdir", "--target", target]
+    folder = pathlib.Path(subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip())
     return any(folder.glob("libstd-*"))
 
 
-def rust_for(target: str) -> tuple[dict[str, str], list[str]]:
+def cargo_settings(target: str) -> tuple[dict[str, str], list[str]]:
     """Return the variables and options with which cargo compiles for a target. Ends this program if it cannot."""
     if has_library("rustc", target):
         return {}, []
@@ -47,12 +47,12 @@ def rust_for(target: str) -> tuple[dict[str, str], list[str]]:
             "install Debian's packages rustc-web, cargo-web, rust-web-src and rust-web-llvm, which have its source"
         )
     # Put only Debian's rustc and cargo first on PATH, not the rest of /usr/bin.
-    first = ROOT / "target" / "debian-rust"
-    first.mkdir(parents=True, exist_ok=True)
+    links = ROOT / "target" / "debian-rust"
+    links.mkdir(parents=True, exist_ok=True)
     for program in (DEBIAN_RUST, DEBIAN_RUST.with_name("cargo")):
-        first.joinpath(program.name).unlink(missing_ok=True)
-        first.joinpath(program.name).symlink_to(program)
-    path = f"{first}{os.pathsep}{os.environ['PATH']}"
+        links.joinpath(program.name).unlink(missing_ok=True)
+        links.joinpath(program.name).symlink_to(program)
+    path = f"{links}{os.pathsep}{os.environ['PATH']}"
     if has_library(str(DEBIAN_RUST), target):  # such as libstd-rust-web-dev:arm64
         return {"PATH": path}, []
     # Compile the standard library from source, which needs an unstable option.
@@ -61,13 +61,13 @@ def rust_for(target: str) -> tuple[dict[str, str], list[str]]:
 
 def run(target: str, *command: str) -> None:
     """Run a command that compiles for `target`, without an interpreter of that system: the stable ABI needs none."""
-    variables, options = rust_for(target)
+    variables, options = cargo_settings(target)
     environment = os.environ | variables | {"PYO3_CROSS_PYTHON_VERSION": "3.11"}
     environment["CARGO_TARGET_DIR"] = str(ROOT / "target" / "cross")  # or `make test` would wait for cargo's lock
     environment.pop("PYO3_PYTHON", None)
-    done = subprocess.run([*command, "--target", target, *options], cwd=ROOT, env=environment, check=False)
-    if done.returncode != 0:
-        sys.exit(f"{target}: {' '.join(command)} ended with {done.returncode}")
+    result = subprocess.run([*command, "--target", target, *options], cwd=ROOT, env=environment, check=False)
+    if result.returncode != 0:
+        sys.exit(f"{target}: {' '.join(command)} ended with {result.returncode}")
 
 
 def main() -> None:
@@ -81,17 +81,17 @@ def main() -> None:
         command.add_argument("names", nargs="+", choices=TARGETS, metavar="NAME", help=" ".join(TARGETS))
     options = parser.parse_args()
     for name in options.names:
-        target, promise = TARGETS[name]
+        target, tag = TARGETS[name]
         print(f"== {name}", flush=True)
         if options.command == "check":
             run(target, "cargo-zigbuild", "check", "--lib", "--locked")
             continue
-        promised = [] if promise is None else ["--compatibility", promise]
-        is_at_home = sys.platform == "darwin" and promise is None  # on macOS, use Apple's linker
-        linker = [] if is_at_home else ["--zig"]
-        build = ("maturin", "build", "--locked", "--profile", options.profile, *linker, *promised)
+        compatibility = [] if tag is None else ["--compatibility", tag]
+        is_native_macos = sys.platform == "darwin" and tag is None  # on macOS, use Apple's linker
+        linker = [] if is_native_macos else ["--zig"]
+        build = ("maturin", "build", "--locked", "--profile", options.profile, *linker, *compatibility)
         run(target, *build, "--out", options.folder)
-        check_wheel.look_into(check_wheel.newest(options.folder))
+        check_wheel.check_contents(check_wheel.newest_wheel(options.folder))
 
 
 if __name__ == "__main__":

@@ -57,20 +57,20 @@ def test_a_simulation(raft_simulation):
 """
 
 
-def lowest() -> list[str]:
+def lowest_requirements() -> list[str]:
     """Return the packages that the extras ask for, each in its oldest allowed version."""
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    return sorted({one.replace(">=", "==") for extra in extras.values() for one in extra})
+    return sorted({requirement.replace(">=", "==") for extra in extras.values() for requirement in extra})
 
 
-def tools() -> list[str]:
+def tool_requirements() -> list[str]:
     """Return the test tools, in the versions of constraints.txt."""
     names = ("fastapi", "hypothesis", "pytest", "pytest-asyncio", "pytest-timeout", "uvicorn", "uvloop")
     lines = (ROOT / ".ci/constraints.txt").read_text().splitlines()
     return [line for line in lines if line.split("==")[0] in names]
 
 
-def environment(name: str, *packages: str) -> str:
+def create_venv(name: str, *packages: str) -> str:
     """Make a virtual environment; return its Python."""
     folder = FOLDER / name
     subprocess.run([sys.executable, "-m", "venv", "--clear", folder], check=True)
@@ -86,12 +86,12 @@ def main() -> None:
     os.environ["PYTHONPATH"] = str(ROOT / "python")
     os.environ["PYTEST_ADDOPTS"] = "-p aioraft.testing.plugin"
 
-    python = environment("pytest", *PYTEST)
+    python = create_venv("pytest", *PYTEST)
     (FOLDER / "test_plugin.py").write_text(PLUGIN_TEST)
     (FOLDER / "pytest.ini").write_text("[pytest]\n")  # not this repository's settings
     subprocess.run([python, "-m", "pytest", "--rootdir", FOLDER, "test_plugin.py"], cwd=FOLDER, check=True)
 
-    python = environment("extras", *lowest(), *tools())
+    python = create_venv("extras", *lowest_requirements(), *tool_requirements())
     subprocess.run([python, "-m", "pytest", *(f"tests/python/{test}" for test in TESTS)], cwd=ROOT, check=True)
 
 

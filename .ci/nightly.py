@@ -81,7 +81,7 @@ def run(stage: Stage, seconds: int | None) -> Result:
     command = ["make", "--no-print-directory", *stage.command.split()]
     if stage.seconds is not None:
         command.append(f"SECONDS={seconds or stage.seconds}")
-    say(f"\n=== {stage.name}: {' '.join(command)}")
+    print_line(f"\n=== {stage.name}: {' '.join(command)}")
     seed, begin = "", time.monotonic()
     with (
         (LOGS / f"{stage.name}.log").open("w") as log,
@@ -97,7 +97,7 @@ def run(stage: Stage, seconds: int | None) -> Result:
     return Result(stage, process.returncode, time.monotonic() - begin, seed)
 
 
-def say(line: str) -> None:
+def print_line(line: str) -> None:
     """Print a line and flush it."""
     sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
@@ -115,11 +115,11 @@ def main() -> int:
     LOGS.mkdir(parents=True, exist_ok=True)
     os.environ["CI"] = "true"
     results = [run(stage, options.seconds) for stage in STAGES if not options.stages or stage.name in options.stages]
-    say(f"\n{'stage':<14}{'result':<14}{'time':>7}  seed")
+    print_line(f"\n{'stage':<14}{'result':<14}{'time':>7}  seed")
     for result in results:
-        say(result.row)
+        print_line(result.row)
     failed = sum(result.status != 0 for result in results)
-    say(f"\n{len(results) - failed} passed, {failed} failed; what each of them said is in {LOGS.relative_to(ROOT)}")
+    print_line(f"\n{len(results) - failed} passed, {failed} failed; their output is in {LOGS.relative_to(ROOT)}")
     return int(failed > 0)
 
 

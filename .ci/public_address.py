@@ -20,8 +20,8 @@ def readme(text: str, address: str, tag: str) -> str:
     """Return the README with absolute links to the files of `tag`."""
 
     def absolute(found: re.Match[str]) -> str:
-        image, shown, path = found.groups()
-        return f"{image}[{shown}]({address}/{'raw' if image else 'blob'}/{tag}/{path})"
+        image, label, path = found.groups()
+        return f"{image}[{label}]({address}/{'raw' if image else 'blob'}/{tag}/{path})"
 
     return LINK.sub(absolute, text).replace(PLACEHOLDER, address)
 
@@ -42,12 +42,12 @@ def main() -> None:
     if len(sys.argv) != 3 or not sys.argv[1].startswith("https://"):
         sys.exit("usage: .ci/public_address.py https://github.com/OWNER/NAME TAG")
     address, tag = sys.argv[1].rstrip("/"), sys.argv[2]
-    for name, changed in ("README.md", readme), ("pyproject.toml", project):
+    for name, rewrite in ("README.md", readme), ("pyproject.toml", project):
         file = ROOT / name
         text = file.read_text(encoding="utf-8")
         if "[project.urls]" in text:
             sys.exit(f"{name} has addresses already: `git checkout README.md pyproject.toml` takes them out")
-        file.write_text(changed(text, address, tag), encoding="utf-8")
+        file.write_text(rewrite(text, address, tag), encoding="utf-8")
 
 
 if __name__ == "__main__":

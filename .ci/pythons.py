@@ -18,9 +18,9 @@ import check_wheel
 
 ROOT: Final = pathlib.Path(__file__).parents[1]
 OLDEST: Final = (3, 11)
-PLACES: Final = ("~/.pyenv/versions/*/bin/python3", "~/.local/share/uv/python/*/bin/python3")
+INSTALL_GLOBS: Final = ("~/.pyenv/versions/*/bin/python3", "~/.local/share/uv/python/*/bin/python3")
 """Where pyenv and uv install interpreters. All others are found on PATH."""
-QUESTION: Final = """
+VERSION_PROGRAM: Final = """
 import sys, sysconfig
 print(*sys.version_info[:3], sys.implementation.name, sysconfig.get_config_var("Py_GIL_DISABLED") or 0)
 """
@@ -40,15 +40,17 @@ class Python:
         return f"{self.version[0]}.{self.version[1]}{'t' if self.is_free_threaded else ''}"
 
 
-def found() -> Iterator[Python]:
+def find_pythons() -> Iterator[Python]:
     """Yield every supported CPython, also several of the same version."""
     on_path = (shutil.which(f"python3.{minor}{kind}") for minor in range(OLDEST[1], 30) for kind in ("", "t"))
-    kept = (str(path) for place in PLACES for path in pathlib.Path("/").glob(os.path.expanduser(place)[1:]))
-    for path in {path for path in (*on_path, *kept) if path is not None}:
-        asked = subprocess.run([path, "-c", QUESTION], capture_output=True, text=True, check=False)
-        if asked.returncode != 0:  # a pyenv shim of a version that is not selected
+    installed = (
+        str(path) for pattern in INSTALL_GLOBS for path in pathlib.Path("/").glob(os.path.expanduser(pattern)[1:])
+    )
+    for path in {path for path in (*on_path, *installed) if path is not None}:
+        result = subprocess.run([path, "-c", VERSION_PROGRAM], capture_output=True, text=True, check=False)
+        if result.returncode != 0:  # a pyenv shim of a version that is not selected
             continue
-        major, minor, patch, name, is_free_threaded = asked.stdout.split()
+        major, minor, patch, name, is_free_threaded = result.stdout.split()
         if name == "cpython" and (int(major), int(minor)) >= OLDEST:
             yield Python((int(major), int(minor), int(patch)), is_free_threaded == "1", path)
 
@@ -70,8 +72,8 @@ def run(python: Python, wheel: pathlib.Path, tests: list[str]) -> bool:
 
 def main() -> int:
     """Return 1 if a test failed."""
-    wheel = check_wheel.newest(sys.argv[1]).resolve()
-    newest = {python.name: python for python in sorted(found())}
+    wheel = check_wheel.newest_wheel(sys.argv[1]).resolve()
+    newest = {python.name: python for python in sorted(find_pythons())}
     results = {}
     for name, python in newest.items():
         if python.is_free_threaded:

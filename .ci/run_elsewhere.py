@@ -3,7 +3,8 @@
 .ci/run_elsewhere.py ROOT dist/aioraft-*-manylinux*_aarch64.whl --emulator /usr/bin/qemu-aarch64-static
 .ci/run_elsewhere.py ROOT dist/aioraft-*-musllinux*_x86_64.whl --python /usr/bin/python3.12
 
-ROOT needs a Python with its standard library, and nothing else; without binfmt_misc an emulator has to be named.
+ROOT needs a Python with its standard library, and nothing else; for another processor, pass --emulator unless
+binfmt_misc is set up.
 """
 
 from __future__ import annotations
@@ -55,8 +56,8 @@ def read(process: subprocess.Popen[str]) -> dict[str, Any]:
     line = process.stdout.readline()
     if not line:
         sys.exit(f"a node ended with {process.wait()}")
-    found: dict[str, Any] = json.loads(line)
-    return found
+    message: dict[str, Any] = json.loads(line)
+    return message
 
 
 def main() -> None:
@@ -76,26 +77,26 @@ def main() -> None:
             shutil.copy(options.emulator, folder / "emulator")
             command.insert(2, f"{inside}/emulator")
         reserved = [stack.enter_context(socket.socket()) for _ in range(3)]
-        for one in reserved:
-            one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            one.bind(("127.0.0.1", 0))
-        members = {number: f"127.0.0.1:{one.getsockname()[1]}" for number, one in enumerate(reserved, start=1)}
+        for sock in reserved:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.bind(("127.0.0.1", 0))
+        members = {number: f"127.0.0.1:{sock.getsockname()[1]}" for number, sock in enumerate(reserved, start=1)}
         running: dict[int, subprocess.Popen[str]] = {}
         for number in members:
             arguments = [str(number), json.dumps(members), inside]
             running[number] = subprocess.Popen([*command, *arguments], stdout=subprocess.PIPE, text=True)
             stack.callback(running[number].wait)
             stack.callback(running[number].kill)
-        said = {number: [read(process) for _ in range(ROUNDS)] for number, process in running.items()}
-        leader = next(number for number, lines in said.items() if lines[-1]["role"] == "leader")
+        outputs = {number: [read(process) for _ in range(ROUNDS)] for number, process in running.items()}
+        leader = next(number for number, lines in outputs.items() if lines[-1]["role"] == "leader")
         running.pop(leader).kill()
-        killed = time.monotonic()
+        killed_at = time.monotonic()
         for number, process in running.items():
-            said[number] += [read(process) for _ in range(ROUNDS)]
-        totals = [line["total"] for lines in said.values() for line in lines]
+            outputs[number] += [read(process) for _ in range(ROUNDS)]
+        totals = [line["total"] for lines in outputs.values() for line in lines]
         if len(set(totals)) != len(totals):
             sys.exit(f"two proposals had the same result: {sorted(totals)}")
-        seconds = time.monotonic() - killed
+        seconds = time.monotonic() - killed_at
         print(f"{options.wheel}: {len(totals)} proposals")
         print(f"{seconds:.1f} s after the leader was killed, the others had made {ROUNDS} more each")
 

@@ -1,6 +1,6 @@
-"""Measures the calls that applications make most, beside the systems that they would use instead (`make bench-calls`).
+"""Measures the calls that applications make most, on aioraft and on its alternatives (`make bench-calls`).
 
-aioraft, etcd and PySyncObj have three processes each, Redis has one. The systems take turns.
+aioraft, etcd and PySyncObj have three processes each, Redis has one. The systems are measured in turns.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from collections.abc import Sequence
 
 from contenders import Contender, aioraft, aioraft_clients, etcd, pysyncobj, redis
 from load import Load
-from report import PAGE, RESULTS, Cell, described, machine, medians, publish, table, write_json
-from rounds import Plan, in_turns
+from report import PAGE, RESULTS, Cell, describe_run, machine_info, medians, publish, table, write_json
+from rounds import Plan, run_rounds
 
 NAME = "applications"
 CALLS = {
@@ -30,16 +30,16 @@ WORKERS = 4
 
 def contenders(keys: int) -> list[Contender]:
     """Return all systems. aioraft has two clusters under each name: one for plain proposals, and one with objects."""
-    ours = [
+    aioraft_systems = [
         contender
-        for filled in (0, keys)
+        for key_count in (0, keys)
         for contender in (
-            aioraft(keys=filled),
-            aioraft_clients(1, unix=False, keys=filled),
-            aioraft_clients(WORKERS, unix=True, keys=filled),
+            aioraft(keys=key_count),
+            aioraft_clients(1, unix=False, keys=key_count),
+            aioraft_clients(WORKERS, unix=True, keys=key_count),
         )
     ]
-    return [*ours, redis(keys), etcd(connections=1, keys=keys), pysyncobj(batch=False, keys=keys)]
+    return [*aioraft_systems, redis(keys), etcd(connections=1, keys=keys), pysyncobj(batch=False, keys=keys)]
 
 
 def plan(systems: Sequence[Contender], options: argparse.Namespace) -> Plan:
@@ -57,7 +57,7 @@ def plan(systems: Sequence[Contender], options: argparse.Namespace) -> Plan:
 
 
 def tables(cells: Sequence[Cell]) -> str:
-    """Return a table for each number in flight: the median time for one, and the rate for more."""
+    """Return a table for each number of calls in flight: median latencies for one call, and rates for more."""
     text = ""
     for in_flight in sorted({cell.load.in_flight for cell in cells}):
         title, key = ("median ms", "p50_ms") if in_flight == 1 else ("per second", "rate")
@@ -72,19 +72,19 @@ def tables(cells: Sequence[Cell]) -> str:
 
 
 async def main(options: argparse.Namespace) -> None:
-    systems = [one for one in contenders(options.keys) if any(part in one.name for part in options.only)]
-    left_out = {one.name: why for one in systems if (why := one.missing())}
-    for name, why in left_out.items():
-        print(f"{name} is left out: {why}", file=sys.stderr)
-    about = machine()
-    planned = plan([one for one in systems if one.name not in left_out], options)
-    cells = await in_turns([planned], options.rounds, options.dir)
-    middle = medians(cells)
-    print(tables(middle))
-    result = {"machine": about, "left_out": left_out, "medians": middle, "rounds": cells}
+    systems = [system for system in contenders(options.keys) if any(part in system.name for part in options.only)]
+    left_out = {system.name: reason for system in systems if (reason := system.missing_dependency())}
+    for name, reason in left_out.items():
+        print(f"{name} is left out: {reason}", file=sys.stderr)
+    machine = machine_info()
+    planned = plan([system for system in systems if system.name not in left_out], options)
+    cells = await run_rounds([planned], options.rounds, options.dir)
+    median_cells = medians(cells)
+    print(tables(median_cells))
+    result = {"machine": machine, "left_out": left_out, "medians": median_cells, "rounds": cells}
     print(f"written: {write_json(NAME, result, options.out)}", file=sys.stderr)
     if options.publish:
-        publish(NAME, f"{described(about, options.rounds, options.seconds)}\n\n{tables(middle)}", PAGE)
+        publish(NAME, f"{describe_run(machine, options.rounds, options.seconds)}\n\n{tables(median_cells)}", PAGE)
 
 
 if __name__ == "__main__":

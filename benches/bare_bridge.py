@@ -1,4 +1,4 @@
-"""Measures the queues between Python and Rust without Raft: Rust returns each proposal. No node can be faster.
+"""Measures the queues between Python and Rust without Raft: Rust echoes each proposal. No node can be faster.
 
 `python bare_bridge.py FOLDER`. It reads and writes the same messages as bench_node.py.
 
@@ -12,7 +12,7 @@ import asyncio
 
 import aioraft
 from aioraft._core import Core
-from bench_node import Terms
+from bench_node import TermMachine
 from load import run_loads, send
 
 
@@ -26,9 +26,9 @@ async def main() -> None:
         listen="127.0.0.1:0",
         advertise=None,
         config=aioraft.Config(),
-        state_machine=Terms(),
+        state_machine=TermMachine(),
     )
-    core._use_echo()  # only with the cargo feature echo, as `make build` has it
+    core._use_echo()  # needs the cargo feature `echo`, which `make build` enables
     await core.start()
     while core.leadership[2] is None:
         await core.wait_leadership(core.leadership[0])

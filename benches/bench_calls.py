@@ -12,40 +12,44 @@ from typing import Any
 
 import aioraft
 from aioraft.objects import Counter, Dict, Queue
-from load import Call, hold, run_loads, send, to_keys
+from load import Call, acquire_and_release, put_to_keys, run_loads, send
 
-MANY = 256
+MANY = 256  # values in each call of `propose_many`
 
 
 def new_objects() -> dict[str, aioraft.Replicated]:
     return {"dict": Dict[bytes](), "counter": Counter(), "queue": Queue[bytes]()}
 
 
-def calls_of(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
-    """Return the calls by their names in `Load.what`. Those of objects need `keys`, the size of the `Dict`."""
+def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
+    """Return the calls by their names in `Load.what`. Calls of objects need `keys`, the size of the `Dict`."""
     calls: dict[str, list[Call]] = {
         "propose": [cluster.propose],
         "propose_many": [lambda value: cluster.propose_many([value] * MANY)],
         "read": [lambda _: cluster.read_barrier()],
-        "lock": [lambda _: hold(cluster.lock("bench"))],
+        "lock": [lambda _: acquire_and_release(cluster.lock("bench"))],
     }
     if not keys:
         return calls
-    shared, counter = Dict[bytes].on(cluster, "dict"), Counter.on(cluster, "counter")
+    dictionary, counter = Dict[bytes].on(cluster, "dict"), Counter.on(cluster, "counter")
     queue = Queue[bytes].on(cluster, "queue")
 
-    async def pass_through(value: bytes) -> None:
+    async def put_and_take(value: bytes) -> None:
         await queue.put(value)
         job = await queue.take()
         assert job is not None, "each task puts an item before it takes one"
         await queue.done(job.lease)
 
-    return calls | {"put": [to_keys(shared.put, keys)], "add": [lambda _: counter.add(1)], "queue": [pass_through]}
+    return calls | {
+        "put": [put_to_keys(dictionary.put, keys)],
+        "add": [lambda _: counter.add(1)],
+        "queue": [put_and_take],
+    }
 
 
 async def main(address: str, keys: int) -> None:
     async with aioraft.connect(address, objects=new_objects() if keys else None) as client:
-        calls = calls_of(client, keys)
+        calls = make_calls(client, keys)
         send({"ready": True})
         await run_loads(calls)
 

@@ -5,7 +5,7 @@ It reads commands from standard input, each a line of JSON:
 - `{"load": {...}}`: measure calls (load.py). bench_calls.py has the names for `what`.
 - `{"fill": true}`: put a value under each key of the `Dict`.
 - `{"repeat": {"calls": ..., "in_flight": ...}}`: propose without measuring.
-- `{"steady": in_flight}`: propose until the end.
+- `{"steady": in_flight}`: propose until the process ends.
 
 It writes to standard output: `{"leader": ..., "term": ...}` after each change, `{"ready": true}`, the results of a load
 as `{"found": {...}}`, `{"repeated": calls}`, `{"filled": keys}`, and with `steady`
@@ -24,19 +24,19 @@ from collections.abc import Callable
 from typing import Any, cast
 
 import aioraft
-from bench_calls import MANY, calls_of, new_objects
+from bench_calls import MANY, make_calls, new_objects
 from load import Call, commands, percentile_ms, run_load, send
 
 
-class Terms(aioraft.StateMachine[int]):
+class TermMachine(aioraft.StateMachine[int]):
     """Returns the term of each entry."""
 
     def apply(self, entry: aioraft.Entry) -> int:
         return entry.term
 
 
-class Snapshots(Terms):
-    """The same as `Terms`, with snapshots, so that the log is compacted."""
+class SnapshottingTermMachine(TermMachine):
+    """The same as `TermMachine`, with snapshots, so that the log is compacted."""
 
     def snapshot(self) -> bytes:
         return b""
@@ -50,44 +50,44 @@ class TimedLoop(asyncio.SelectorEventLoop):
 
     def __init__(self) -> None:
         super().__init__()
-        self._held_s = array.array("d")
-        self._ran_s = array.array("d")
+        self._wall_s = array.array("d")
+        self._cpu_s = array.array("d")
 
     def add_reader(self, fd: Any, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
         def timed() -> None:
-            start, ran = time.perf_counter(), time.thread_time()
+            start, cpu_start = time.perf_counter(), time.thread_time()
             callback(*args)
-            self._ran_s.append(time.thread_time() - ran)
-            self._held_s.append(time.perf_counter() - start)
+            self._cpu_s.append(time.thread_time() - cpu_start)
+            self._wall_s.append(time.perf_counter() - start)
 
         super().add_reader(fd, timed)
 
     def drain_ms(self) -> dict[str, float]:
         """Return the 99.9th percentile of that callback's times since the last call, in real time and in CPU time."""
-        held_s, self._held_s = self._held_s, array.array("d")
-        ran_s, self._ran_s = self._ran_s, array.array("d")
-        return {"drain_p999_ms": percentile_ms(held_s, 0.999), "drain_cpu_p999_ms": percentile_ms(ran_s, 0.999)}
+        wall_s, self._wall_s = self._wall_s, array.array("d")
+        cpu_s, self._cpu_s = self._cpu_s, array.array("d")
+        return {"drain_p999_ms": percentile_ms(wall_s, 0.999), "drain_cpu_p999_ms": percentile_ms(cpu_s, 0.999)}
 
 
-async def steady(node: aioraft.Node[int], in_flight: int) -> None:
-    newest = 0
+async def propose_forever(node: aioraft.Node[int], in_flight: int) -> None:
+    newest_term = 0
 
     async def client() -> None:
-        nonlocal newest
+        nonlocal newest_term
         while True:
             with contextlib.suppress(aioraft.AppliedWithoutResultError):  # this node has caught up by a snapshot
-                if (term := await node.propose(bytes(64), timeout=None)) > newest:
-                    newest = term
+                if (term := await node.propose(bytes(64), timeout=None)) > newest_term:
+                    newest_term = term
                     send({"first": {"term": term, "done_at": time.monotonic()}})
 
     await asyncio.gather(*(client() for _ in range(in_flight)))
 
 
 async def repeat(node: aioraft.Node[int], *, calls: int, in_flight: int) -> None:
-    left = iter(range(calls))
+    remaining = iter(range(calls))
 
     async def client() -> None:
-        for _ in left:
+        for _ in remaining:
             await node.propose(bytes(64))
 
     await asyncio.gather(*(client() for _ in range(in_flight)))
@@ -95,10 +95,10 @@ async def repeat(node: aioraft.Node[int], *, calls: int, in_flight: int) -> None
 
 
 async def fill(put: Call, keys: int) -> None:
-    left = iter(range(keys))
+    remaining = iter(range(keys))
 
     async def client() -> None:
-        for _ in left:
+        for _ in remaining:
             await put(b"")
 
     await asyncio.gather(*(client() for _ in range(MANY)))
@@ -106,8 +106,8 @@ async def fill(put: Call, keys: int) -> None:
 
 
 async def report_leader(node: aioraft.Node[int]) -> None:
-    async for newest in node.leadership():
-        send({"leader": newest.leader, "term": newest.term})
+    async for leadership in node.leadership():
+        send({"leader": leadership.leader, "term": leadership.term})
 
 
 async def main(loop: TimedLoop, options: argparse.Namespace) -> None:
@@ -115,12 +115,12 @@ async def main(loop: TimedLoop, options: argparse.Namespace) -> None:
         id=options.number,
         members={int(member): address for member, address in json.loads(options.members).items()},
         data_dir=options.data_dir or None,
-        state_machine=Snapshots() if options.snapshots or options.keys else Terms(),
+        state_machine=SnapshottingTermMachine() if options.snapshots or options.keys else TermMachine(),
         objects=new_objects() if options.keys else None,
         client_socket=options.socket,
     )
     async with node, asyncio.TaskGroup() as tasks:
-        calls = calls_of(node, options.keys)
+        calls = make_calls(node, options.keys)
         background = [tasks.create_task(report_leader(node))]
         await node.ready()
         send({"ready": True})
@@ -132,7 +132,7 @@ async def main(loop: TimedLoop, options: argparse.Namespace) -> None:
             elif "repeat" in command:
                 await repeat(node, **command["repeat"])
             else:
-                background.append(tasks.create_task(steady(node, command["steady"])))
+                background.append(tasks.create_task(propose_forever(node, command["steady"])))
         for task in background:
             task.cancel()
 

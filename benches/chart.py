@@ -49,19 +49,21 @@ class Panel:
         for column, group in enumerate(self.groups):
             x = left + LEFT + GAP / 2 + column * (len(self.bars) * BAR + GAP)
             yield _text(x + len(self.bars) * BAR / 2, bottom + 18, group, anchor="middle")
-            for place, (name, row) in enumerate(self.bars):
+            for position, (name, row) in enumerate(self.bars):
                 if value := row[column]:
                     yield (
-                        f'<rect x="{x + place * BAR:.1f}" y="{y(value):.1f}" width="{BAR - 2}" '
+                        f'<rect x="{x + position * BAR:.1f}" y="{y(value):.1f}" width="{BAR - 2}" '
                         f'height="{bottom - y(value):.1f}" fill="{colours[name]}"/>'
                     )
-                    yield _text(x + place * BAR + BAR / 2 - 1, y(value) - 4, _short(value), anchor="middle", size=9)
+                    yield _text(
+                        x + position * BAR + BAR / 2 - 1, y(value) - 4, _abbreviate(value), anchor="middle", size=9
+                    )
 
 
 def draw(*panels: Panel) -> str:
     """Return an SVG with these panels beside each other, and one legend for the names in all of them."""
     names = list(dict.fromkeys(name for panel in panels for name, _ in panel.bars))
-    colours = {name: COLOURS[place % len(COLOURS)] for place, name in enumerate(names)}
+    colours = {name: COLOURS[position % len(COLOURS)] for position, name in enumerate(names)}
     width = sum(panel.width for panel in panels)
     legend = TOP + HEIGHT + 44
     height = legend + 4 + 20 * ((len(names) + 1) // 2)
@@ -77,10 +79,10 @@ def draw(*panels: Panel) -> str:
         for panel in panels:
             yield from panel.draw(left, colours)
             left += panel.width
-        for place, (name, colour) in enumerate(colours.items()):
-            x, at = LEFT + (place % 2) * (width - LEFT) / 2, legend + 20 * (place // 2)
-            yield f'<rect x="{x:.1f}" y="{at - 10}" width="12" height="12" fill="{colour}"/>'
-            yield _text(x + 18, at, name)
+        for position, (name, colour) in enumerate(colours.items()):
+            x, y = LEFT + (position % 2) * (width - LEFT) / 2, legend + 20 * (position // 2)
+            yield f'<rect x="{x:.1f}" y="{y - 10}" width="12" height="12" fill="{colour}"/>'
+            yield _text(x + 18, y, name)
         yield "</svg>"
 
     return "\n".join(parts()) + "\n"
@@ -90,7 +92,7 @@ def _text(x: float, y: float, text: str, *, anchor: str = "start", size: int = 1
     return f'<text x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}" font-size="{size}">{html.escape(text)}</text>'
 
 
-def _short(value: float) -> str:
+def _abbreviate(value: float) -> str:
     return f"{value / 1000:.0f}k" if value >= 10_000 else f"{value / 1000:.1f}k" if value >= 1000 else f"{value:.0f}"
 
 
@@ -120,8 +122,8 @@ def side_by_side(cells: Sequence[dict[str, Any]], pauses_s: dict[str, list[list[
         )
     ]
     failovers = []
-    for system, each in pauses_s.items():
-        first_ms = [pauses[0] * 1000 for pauses in each]
+    for system, kills in pauses_s.items():
+        first_ms = [pauses[0] * 1000 for pauses in kills]
         name = next((who for who in names if who.startswith(system)), system)
         failovers.append((name, [statistics.median(first_ms), max(first_ms)]))
     if failovers:
@@ -133,13 +135,13 @@ def main() -> None:
     """Draw from the committed results."""
     results, out = map(pathlib.Path, sys.argv[1:])
     cells = json.loads((results / "side-by-side.json").read_text())["medians"]
-    out.write_text(side_by_side(cells, failover(results)))
+    out.write_text(side_by_side(cells, read_pauses(results)))
 
 
-def failover(results: pathlib.Path) -> dict[str, list[list[float]]]:
+def read_pauses(results: pathlib.Path) -> dict[str, list[list[float]]]:
     """Return the pauses that `make bench-failover` has written to this folder; none if it has not run."""
-    written = results / "failover.json"
-    return json.loads(written.read_text())["pauses_s"] if written.exists() else {}
+    path = results / "failover.json"
+    return json.loads(path.read_text())["pauses_s"] if path.exists() else {}
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The processes of a contender, and their use of CPU and memory."""
+"""The processes of a measured system, and their use of CPU and memory."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ class Child:
 
     def __init__(self, *command: str, log: pathlib.Path) -> None:
         self.leader: int | None = None
-        """The leader in its last message `leader`."""
+        """The leader's id in the process's last `leader` message."""
         self._command = command
         self._log = log
         self._messages: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self._process: asyncio.subprocess.Process | None = None
-        self._reading: asyncio.Task[None] | None = None
+        self._reader: asyncio.Task[None] | None = None
 
     @property
     def process(self) -> asyncio.subprocess.Process:
@@ -37,7 +37,7 @@ class Child:
             self._process = await asyncio.create_subprocess_exec(
                 *self._command, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=log
             )
-        self._reading = asyncio.create_task(self._read())
+        self._reader = asyncio.create_task(self._read())
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -69,12 +69,12 @@ class Child:
             async with asyncio.timeout(timeout_s):
                 while key not in (message := await self._messages.get()):
                     if "ended" in message:
-                        raise NoAnswerError(f"{self._command[:2]} ended; the end of its log: {self._end_of_log()}")
+                        raise NoAnswerError(f"{self._command[:2]} ended; the end of its log: {self._log_tail()}")
         except TimeoutError:
-            raise NoAnswerError(f"no {key!r} in {timeout_s:g} s; the end of its log: {self._end_of_log()}") from None
+            raise NoAnswerError(f"no {key!r} in {timeout_s:g} s; the end of its log: {self._log_tail()}") from None
         return message[key]
 
-    def _end_of_log(self) -> str:
+    def _log_tail(self) -> str:
         return self._log.read_text(errors="replace").strip()[-300:] or "none"
 
 
@@ -111,16 +111,16 @@ class Usage:
 
     def peak_bytes(self) -> int:
         """The sum of the processes' peaks of resident memory."""
-        return self._status("VmHWM:")
+        return self._status_bytes("VmHWM:")
 
     def resident_bytes(self) -> int:
         """The current resident memory of all processes together."""
-        return self._status("VmRSS:")
+        return self._status_bytes("VmRSS:")
 
-    def _status(self, name: str) -> int:
+    def _status_bytes(self, name: str) -> int:
         lines = [line for folder in self._folders for line in (folder / "status").read_text().splitlines()]
         return sum(int(line.split()[1]) * 1024 for line in lines if line.startswith(name))
 
     def _cpu_s(self) -> float:
         fields = [(folder / "stat").read_text().rpartition(")")[2].split() for folder in self._folders]
-        return sum(int(of[11]) + int(of[12]) for of in fields) / TICKS_PER_S
+        return sum(int(stat[11]) + int(stat[12]) for stat in fields) / TICKS_PER_S

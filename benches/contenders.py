@@ -43,21 +43,21 @@ class Contender:
     """A measured system."""
 
     name: str
-    answer_means: str
+    guarantee: str
     """What is guaranteed when a proposal is answered."""
     start: Callable[[pathlib.Path], AbstractAsyncContextManager[Cluster]]
-    """Starts it. The argument is a folder on the measured disk."""
-    missing: Callable[[], str | None] = lambda: None
+    """Starts the system. The argument is a folder on the measured disk."""
+    missing_dependency: Callable[[], str | None] = lambda: None
     """Returns what must be installed first, or None."""
     kinds: Sequence[str] = ("propose",)
     """The supported kinds of calls. A `read` is linearizable."""
-    alarm: str | None = None
-    """A text in its log that means that its answers may be wrong."""
+    alarm_text: str | None = None
+    """If the system logs this text, its answers may be wrong."""
     processes: int = 1
     """How many processes make the calls."""
 
 
-def alone(name: str, *command: str, answer_means: str) -> Contender:
+def single_process(name: str, *command: str, guarantee: str) -> Contender:
     """Return a contender that is one process. The folder is appended to `command`."""
 
     @contextlib.asynccontextmanager
@@ -66,24 +66,24 @@ def alone(name: str, *command: str, answer_means: str) -> Contender:
             await client.expect("ready")
             yield Cluster([client], [client])
 
-    return Contender(name, answer_means, start)
+    return Contender(name, guarantee, start)
 
 
-DISK = alone("append + fdatasync", sys.executable, str(HERE / "disk.py"), answer_means="fsynced on one disk")
+DISK = single_process("append + fdatasync", sys.executable, str(HERE / "disk.py"), guarantee="fsynced on one disk")
 
-PLAIN_FUTURES = alone(
-    "plain futures", sys.executable, str(HERE / "plain_futures.py"), answer_means="nothing, it is asyncio alone"
+PLAIN_FUTURES = single_process(
+    "plain futures", sys.executable, str(HERE / "plain_futures.py"), guarantee="nothing, it is asyncio alone"
 )
 
-BARE_BRIDGE = alone(
-    "the bare bridge", sys.executable, str(HERE / "bare_bridge.py"), answer_means="nothing, it has no Raft"
+BARE_BRIDGE = single_process(
+    "the bare bridge", sys.executable, str(HERE / "bare_bridge.py"), guarantee="nothing, it has no Raft"
 )
 
 
 def from_command(text: str) -> Contender:
     """Return the contender for `NAME=COMMAND`, a program that reads and writes the same messages as `bench_node.py`."""
     name, _, command = text.partition("=")
-    return alone(name, *shlex.split(command), answer_means="as the command line says")
+    return single_process(name, *shlex.split(command), guarantee="as the command line says")
 
 
 def aioraft(*, on_follower: bool = False, keys: int = 0) -> Contender:
@@ -92,7 +92,7 @@ def aioraft(*, on_follower: bool = False, keys: int = 0) -> Contender:
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
         async with AsyncExitStack() as stack:
-            nodes, leader = await _filled_nodes(stack, folder, keys)
+            nodes, leader = await _start_filled_nodes(stack, folder, keys)
             client = next(node for number, node in nodes.children.items() if (number != leader) == on_follower)
             yield Cluster([client], list(nodes.children.values()))
 
@@ -100,12 +100,12 @@ def aioraft(*, on_follower: bool = False, keys: int = 0) -> Contender:
 
 
 def aioraft_clients(count: int, *, unix: bool, keys: int = 0) -> Contender:
-    """As `aioraft`, but `count` clients of the leader make the calls, each in a process of its own."""
+    """Like `aioraft`, but `count` clients of the leader make the calls, each in a process of its own."""
 
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
         async with AsyncExitStack() as stack:
-            nodes, leader = await _filled_nodes(stack, folder, keys)
+            nodes, leader = await _start_filled_nodes(stack, folder, keys)
             address = f"unix:{nodes.sockets[leader]}" if unix else nodes.addresses[leader]
             command = (sys.executable, str(HERE / "bench_calls.py"), address, str(keys))
             clients = [
@@ -122,7 +122,7 @@ def _kinds(keys: int) -> Sequence[str]:
     return ("put", "add", "queue") if keys else ("propose", "propose_many", "read", "lock")
 
 
-async def _filled_nodes(stack: AsyncExitStack, folder: pathlib.Path, keys: int) -> tuple[Nodes, int]:
+async def _start_filled_nodes(stack: AsyncExitStack, folder: pathlib.Path, keys: int) -> tuple[Nodes, int]:
     """Start three nodes, with `keys` keys in their `Dict`. Return the nodes and the leader's id."""
     nodes = await aioraft_nodes(stack, folder, f"--keys={keys}")
     leader = await agreed_leader(nodes.children.values())
@@ -147,10 +147,10 @@ def without_python() -> Contender:
             await asyncio.gather(*(node.expect("ready") for node in nodes.values()))
             yield Cluster([nodes[await agreed_leader(nodes.values())]], list(nodes.values()))
 
-    def missing() -> str | None:
+    def missing_dependency() -> str | None:
         return None if program.exists() else f"there is no {program}: `make bench-peers` builds it"
 
-    return Contender("aioraft's Rust alone, without Python", FSYNCED, start, missing)
+    return Contender("aioraft's Rust alone, without Python", FSYNCED, start, missing_dependency)
 
 
 def one_node(*, durable: bool) -> Contender:
@@ -178,9 +178,11 @@ class Nodes:
 async def aioraft_nodes(stack: AsyncExitStack, folder: pathlib.Path, *options: str) -> Nodes:
     """Start three processes of `bench_node.py` with these options, and wait until they are ready."""
     members = stack.enter_context(reserved_addresses(3))
-    short = stack.enter_context(tempfile.TemporaryDirectory())  # the path of a socket has about 100 bytes at most
-    sockets = {number: f"{short}/{number}.sock" for number in members}
-    nodes = {it: aioraft_node(it, members, folder, f"--socket={sockets[it]}", *options) for it in members}
+    socket_dir = stack.enter_context(tempfile.TemporaryDirectory())  # the path of a socket has about 100 bytes at most
+    sockets = {number: f"{socket_dir}/{number}.sock" for number in members}
+    nodes = {
+        number: aioraft_node(number, members, folder, f"--socket={sockets[number]}", *options) for number in members
+    }
     for node in nodes.values():
         await stack.enter_async_context(node)
     await asyncio.gather(*(node.expect("ready") for node in nodes.values()))
@@ -231,7 +233,7 @@ def etcd_member(number: int, peers: dict[int, str], clients: dict[int, str], fol
 
 
 def etcd_missing() -> str | None:
-    return _needs(module="aetcd", program="etcd", package="etcd-server")()
+    return _dependency_check(module="aetcd", program="etcd", package="etcd-server")()
 
 
 def redis(keys: int) -> Contender:
@@ -242,15 +244,22 @@ def redis(keys: int) -> Contender:
         with reserved_addresses(1) as members:
             host, port = members[1].rsplit(":", 1)
             durable = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
-            server = ("redis-server", "--bind", host, "--port", port, "--dir", str(folder), *durable)
-            client = (sys.executable, str(HERE / "redis_client.py"), members[1], str(keys))
-            async with Child(*server, log=folder / "1.log") as one, Child(*client, log=folder / "client.log") as other:
-                await other.expect("ready")
-                yield Cluster([other], [one, other])
+            server_command = ("redis-server", "--bind", host, "--port", port, "--dir", str(folder), *durable)
+            client_command = (sys.executable, str(HERE / "redis_client.py"), members[1], str(keys))
+            async with (
+                Child(*server_command, log=folder / "1.log") as server,
+                Child(*client_command, log=folder / "client.log") as client,
+            ):
+                await client.expect("ready")
+                yield Cluster([client], [server, client])
 
-    missing = _needs(module="redis", program="redis-server", package="redis-server")
+    missing_dependency = _dependency_check(module="redis", program="redis-server", package="redis-server")
     return Contender(
-        "one Redis + redis-py", "fsynced on one disk", start, missing, ("put", "add", "queue", "read", "lock")
+        "one Redis + redis-py",
+        "fsynced on one disk",
+        start,
+        missing_dependency,
+        ("put", "add", "queue", "read", "lock"),
     )
 
 
@@ -272,16 +281,16 @@ def pysyncobj(*, batch: bool, keys: int = 0) -> Contender:
 
     name = f"PySyncObj, {'batches (its default)' if batch else 'no batches'}"
     kinds = ("put", "add", "queue") if keys else ("propose",)
-    means, alarm = "in the page cache of a majority, not fsynced", "state machine may have diverged"
-    return Contender(name, means, start, _needs(module="pysyncobj"), kinds, alarm)
+    guarantee, alarm_text = "in the page cache of a majority, not fsynced", "state machine may have diverged"
+    return Contender(name, guarantee, start, _dependency_check(module="pysyncobj"), kinds, alarm_text)
 
 
-def _needs(module: str, program: str | None = None, package: str = "") -> Callable[[], str | None]:
-    def missing() -> str | None:
+def _dependency_check(module: str, program: str | None = None, package: str = "") -> Callable[[], str | None]:
+    def missing_dependency() -> str | None:
         if program is not None and shutil.which(program) is None:
             return f"there is no {program}: install it (apt install {package})"
         if importlib.util.find_spec(module) is None:
             return f"there is no {module}: run it with `make bench-peers`, which installs it"
         return None
 
-    return missing
+    return missing_dependency

@@ -5,22 +5,25 @@ from __future__ import annotations
 import json
 
 from contenders import TARGET
-from report import machine, table, write_json
+from report import machine_info, table, write_json
 
 
 def read_results() -> list[dict[str, object]]:
-    found = []
+    results = []
     for path in sorted((TARGET / "criterion").glob("*/*/new/benchmark.json")):
-        about = json.loads(path.read_text())
+        benchmark = json.loads(path.read_text())
         estimates = json.loads(path.with_name("estimates.json").read_text())
-        batch, ns = int(about["value_str"]), float(estimates["median"]["point_estimate"])
-        found.append({"path": about["group_id"], "batch": batch, "us": ns / 1000, "us_each": ns / 1000 / batch})
-    return sorted(found, key=lambda one: (str(one["path"]), one["batch"]))
+        batch, ns = int(benchmark["value_str"]), float(estimates["median"]["point_estimate"])
+        results.append({"path": benchmark["group_id"], "batch": batch, "us": ns / 1000, "us_each": ns / 1000 / batch})
+    return sorted(results, key=lambda result: (str(result["path"]), result["batch"]))
 
 
 if __name__ == "__main__":
     paths = read_results()
     titles = ("", "entries per batch", "us per batch", "us per entry", "entries per second")
-    rows = [[one["path"], one["batch"], one["us"], one["us_each"], 1e6 / float(str(one["us_each"]))] for one in paths]
+    rows = [
+        [result["path"], result["batch"], result["us"], result["us_each"], 1e6 / float(str(result["us_each"]))]
+        for result in paths
+    ]
     print(table(titles, rows))
-    write_json("hot-paths", {"machine": machine(), "medians": paths})
+    write_json("hot-paths", {"machine": machine_info(), "medians": paths})

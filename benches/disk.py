@@ -14,14 +14,14 @@ import pathlib
 import sys
 import time
 
-from load import Load, commands, figures, send
+from load import Load, commands, send, summarize
 
 
 def append_and_fdatasync(folder: pathlib.Path, load: Load) -> dict[str, float]:
     """Repeatedly append a value and fdatasync."""
     with concurrent.futures.ThreadPoolExecutor(load.in_flight) as threads:
         writers = [threads.submit(_append, folder / f"appended-{number}", load) for number in range(load.in_flight)]
-        return figures(itertools.chain(*(writer.result() for writer in writers)), load.seconds)
+        return summarize(itertools.chain(*(writer.result() for writer in writers)), load.seconds)
 
 
 def _append(path: pathlib.Path, load: Load) -> list[float]:

@@ -18,8 +18,8 @@ from contextlib import AsyncExitStack
 from child import Usage, agreed_leader
 from contenders import BARE_BRIDGE, DISK, PLAIN_FUTURES, aioraft, aioraft_nodes, one_node
 from load import Load
-from report import RESULTS, Cell, load_tables, machine, medians, table, write_json
-from rounds import Plan, in_turns
+from report import RESULTS, Cell, load_tables, machine_info, medians, table, write_json
+from rounds import Plan, run_rounds
 
 NAME = "end-to-end"
 BARE = BARE_BRIDGE.name
@@ -34,7 +34,7 @@ def plans(seconds: float, in_flights: Sequence[int]) -> list[Plan]:
         return Load(in_flight=in_flight, value_bytes=value_bytes, seconds=seconds, what=what)
 
     small = [load(in_flight) for in_flight in in_flights]
-    more = [load(1, "propose_many"), load(4, "propose_many"), load(256, "read")]
+    other_calls = [load(1, "propose_many"), load(4, "propose_many"), load(256, "read")]
     large = [load(in_flight, value_bytes=MIB) for in_flight in (3, 16)]
     return [
         [
@@ -42,15 +42,15 @@ def plans(seconds: float, in_flights: Sequence[int]) -> list[Plan]:
             (BARE_BRIDGE, small),
             (one_node(durable=False), small),
             (one_node(durable=True), small),
-            (aioraft(), [*small, *more]),
-            (aioraft(on_follower=True), [*small, *more]),
+            (aioraft(), [*small, *other_calls]),
+            (aioraft(on_follower=True), [*small, *other_calls]),
             (DISK, [load(1)]),
         ],
         [(aioraft(), large), (DISK, [load(3, value_bytes=MIB)])],
     ]
 
 
-async def failover(folder: pathlib.Path) -> float:
+async def measure_failover(folder: pathlib.Path) -> float:
     """Kill the leader; return the milliseconds until a proposal of another node is committed in a new term."""
     async with AsyncExitStack() as stack:
         nodes = (await aioraft_nodes(stack, folder)).children
@@ -65,7 +65,7 @@ async def failover(folder: pathlib.Path) -> float:
         return float(after["done_at"] - killed_at) * 1000
 
 
-async def idle(folder: pathlib.Path, seconds: float) -> float:
+async def measure_idle(folder: pathlib.Path, seconds: float) -> float:
     """Return the CPU use of an idle node in a cluster of three, in per cent of a core."""
     async with AsyncExitStack() as stack:
         nodes = (await aioraft_nodes(stack, folder)).children
@@ -79,29 +79,36 @@ async def idle(folder: pathlib.Path, seconds: float) -> float:
 def lag_table(cells: Sequence[Cell]) -> str:
     """Return a table of the delays for other tasks of the application."""
     titles = ("", "in flight", "loop lag p99 ms", "callback p99.9 ms", "of that, CPU ms")
-    ours = [cell for cell in cells if "lag_p99_ms" in cell.found and cell.load.value_bytes < MIB]
-    shown = [cell for cell in ours if cell.load.what == "propose"]
+    with_lag = [cell for cell in cells if "lag_p99_ms" in cell.found and cell.load.value_bytes < MIB]
+    shown = [cell for cell in with_lag if cell.load.what == "propose"]
     keys = ("lag_p99_ms", "drain_p999_ms", "drain_cpu_p999_ms")
     figures = [tuple(cell.found.get(key) for key in keys) for cell in shown]
-    return table(titles, [(cell.who, cell.load.in_flight, *of) for cell, of in zip(shown, figures, strict=True)])
+    return table(titles, [(cell.who, cell.load.in_flight, *row) for cell, row in zip(shown, figures, strict=True)])
 
 
 async def main(options: argparse.Namespace) -> None:
-    about = machine()
-    cells = await in_turns(plans(options.seconds, options.in_flight), options.rounds, options.dir)
-    middle = medians(cells)
-    print(load_tables(middle, BARE))
-    print(f"Duration of one iteration of the loop, and of the bridge's callback in it:\n\n{lag_table(middle)}")
+    machine = machine_info()
+    cells = await run_rounds(plans(options.seconds, options.in_flight), options.rounds, options.dir)
+    median_cells = medians(cells)
+    print(load_tables(median_cells, BARE))
+    print(f"Duration of one iteration of the loop, and of the bridge's callback in it:\n\n{lag_table(median_cells)}")
     with tempfile.TemporaryDirectory(dir=options.dir, prefix=".bench-") as root:
-        times = [await failover(pathlib.Path(root) / str(number)) for number in range(options.failovers)]
-        share = await idle(pathlib.Path(root) / "idle", options.idle_seconds)
-    if times:
+        failovers_ms = [await measure_failover(pathlib.Path(root) / str(number)) for number in range(options.failovers)]
+        idle_percent = await measure_idle(pathlib.Path(root) / "idle", options.idle_seconds)
+    if failovers_ms:
         print(
-            f"Failover, kill -9 of the leader to the next committed proposal, {len(times)} times: "
-            f"median {statistics.median(times):,.0f} ms, {min(times):,.0f} to {max(times):,.0f} ms."
+            f"Failover, kill -9 of the leader to the next committed proposal, {len(failovers_ms)} times: "
+            f"median {statistics.median(failovers_ms):,.0f} ms, "
+            f"{min(failovers_ms):,.0f} to {max(failovers_ms):,.0f} ms."
         )
-    print(f"An idle node of three takes {share:.2f} % of a core.")
-    result = {"machine": about, "medians": middle, "rounds": cells, "failover_ms": times, "idle_percent": share}
+    print(f"An idle node of three takes {idle_percent:.2f} % of a core.")
+    result = {
+        "machine": machine,
+        "medians": median_cells,
+        "rounds": cells,
+        "failover_ms": failovers_ms,
+        "idle_percent": idle_percent,
+    }
     print(f"written: {write_json(NAME, result, options.out)}", file=sys.stderr)
 
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Coroutine
 
 import aetcd
 
-from load import Call, hold, run_loads, send, to_keys
+from load import Call, acquire_and_release, put_to_keys, run_loads, send
 
 TIMEOUT_S = 30.0
 KEY = b"bench"
@@ -39,22 +39,22 @@ async def find_leader(addresses: list[str]) -> str:
     raise TimeoutError(f"etcd has no leader after {TIMEOUT_S:g} s")
 
 
-def puts(client: aetcd.Client) -> Call:
+def put_call(client: aetcd.Client) -> Call:
     put: Callable[[bytes, bytes], Coroutine[None, None, object]] = client.put
     return lambda value: put(KEY, value)
 
 
-def spread_puts(client: aetcd.Client, keys: int) -> Call:
-    return to_keys(lambda key, value: client.put(key.encode(), value), keys)
+def put_to_keys_call(client: aetcd.Client, keys: int) -> Call:
+    return put_to_keys(lambda key, value: client.put(key.encode(), value), keys)
 
 
-def gets(client: aetcd.Client) -> Call:
+def get_call(client: aetcd.Client) -> Call:
     get: Callable[[bytes], Coroutine[None, None, object]] = client.get  # linearizable by default
     return lambda _: get(KEY)
 
 
-def locks(client: aetcd.Client) -> Call:
-    return lambda _: hold(client.lock(KEY + b"-lock"))
+def lock_call(client: aetcd.Client) -> Call:
+    return lambda _: acquire_and_release(client.lock(KEY + b"-lock"))
 
 
 async def main(connections: int, keys: int, addresses: list[str]) -> None:
@@ -65,12 +65,12 @@ async def main(connections: int, keys: int, addresses: list[str]) -> None:
             await client.put(KEY, b"")
         send({"ready": True})
         kinds: dict[str, Callable[[aetcd.Client], Call]] = {
-            "propose": puts,
-            "put": functools.partial(spread_puts, keys=keys),
-            "read": gets,
-            "lock": locks,
+            "propose": put_call,
+            "put": functools.partial(put_to_keys_call, keys=keys),
+            "read": get_call,
+            "lock": lock_call,
         }
-        await run_loads({what: [calls(client) for client in clients] for what, calls in kinds.items()})
+        await run_loads({what: [make_call(client) for client in clients] for what, make_call in kinds.items()})
 
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ CALL_TIMEOUT_S = 0.1
 async def main(address: str) -> None:
     answered_at = 0.0
     while True:
-        # A new connection each time: one whose server has ended would pause before it reconnects.
+        # Connect again after each error: a connection whose server has ended would pause before it reconnects.
         with contextlib.suppress(aetcd.ClientError, TimeoutError):
             async with connect(address) as client:
                 while True:

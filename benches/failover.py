@@ -19,7 +19,7 @@ from contextlib import AsyncExitStack
 from child import Child, agreed_leader
 from contenders import HERE, aioraft_node, etcd_member, etcd_missing, reserved_addresses
 from load import percentile_ms
-from report import RESULTS, machine, table, write_json
+from report import RESULTS, machine_info, table, write_json
 
 NAME = "failover"
 SETTLE_S = 2.0
@@ -33,8 +33,8 @@ class Aioraft:
         self._options = options
         self._members = stack.enter_context(reserved_addresses(options.nodes))
         self.callers: dict[int, Child] = {}
-        """The proposing process of each node. Its message `first` has the time of the first answer in a term."""
-        stack.push_async_callback(self._end)
+        """The proposing process of each node. Its `first` message has the time of the first answer in a term."""
+        stack.push_async_callback(self._kill_all)
 
     async def start(self, number: int) -> None:
         node = self.callers[number] = aioraft_node(number, self._members, self._folder, "--snapshots")
@@ -54,7 +54,7 @@ class Aioraft:
     async def kill(self, number: int) -> None:
         await self.callers[number].kill()
 
-    async def _end(self) -> None:
+    async def _kill_all(self) -> None:
         for node in self.callers.values():
             await node.kill()
 
@@ -68,7 +68,7 @@ class Etcd:
         self._clients = stack.enter_context(reserved_addresses(options.nodes))
         self._servers: dict[int, Child] = {}
         self.callers: dict[int, Child] = {}
-        stack.push_async_callback(self._end)
+        stack.push_async_callback(self._kill_all)
 
     async def start(self, number: int) -> None:
         server = self._servers[number] = etcd_member(number, self._peers, self._clients, self._folder)
@@ -82,12 +82,12 @@ class Etcd:
         self.callers[number].leader = None
         await self._servers[number].kill()
 
-    async def _end(self) -> None:
+    async def _kill_all(self) -> None:
         for child in (*self.callers.values(), *self._servers.values()):
             await child.kill()
 
 
-Contender = Callable[[AsyncExitStack, pathlib.Path, argparse.Namespace], Aioraft | Etcd]
+ClusterFactory = Callable[[AsyncExitStack, pathlib.Path, argparse.Namespace], Aioraft | Etcd]
 
 
 async def unavailable_s(caller: Child, killed_at: float) -> float:
@@ -97,7 +97,9 @@ async def unavailable_s(caller: Child, killed_at: float) -> float:
     return float(first["done_at"] - killed_at)
 
 
-async def kill_leaders(contender: Contender, folder: pathlib.Path, options: argparse.Namespace) -> list[list[float]]:
+async def kill_leaders(
+    contender: ClusterFactory, folder: pathlib.Path, options: argparse.Namespace
+) -> list[list[float]]:
     """Return for each kill how long the other nodes were unavailable, in seconds and sorted."""
     pauses_s = []
     async with AsyncExitStack() as stack:
@@ -118,25 +120,28 @@ async def kill_leaders(contender: Contender, folder: pathlib.Path, options: argp
 
 
 def row(who: str, pauses_s: Sequence[float]) -> tuple[object, ...]:
-    return (who, *(percentile_ms(pauses_s, part) for part in (0.5, 0.9, 0.99)), max(pauses_s) * 1000)
+    return (who, *(percentile_ms(pauses_s, quantile) for quantile in (0.5, 0.9, 0.99)), max(pauses_s) * 1000)
 
 
 async def main(options: argparse.Namespace) -> None:
-    about = machine()
-    contenders: dict[str, Contender] = {"aioraft": Aioraft}
+    machine = machine_info()
+    contenders: dict[str, ClusterFactory] = {"aioraft": Aioraft}
     is_loaded = options.in_flight > 1 or options.clients > 0
-    if why := "it is measured only without load" if is_loaded else etcd_missing():
-        print(f"etcd is left out: {why}", file=sys.stderr)
+    if reason := "it is measured only without load" if is_loaded else etcd_missing():
+        print(f"etcd is left out: {reason}", file=sys.stderr)
     else:
         contenders["etcd"] = Etcd
-    found, rows = {}, []
+    results, rows = {}, []
     for who, contender in contenders.items():
         with tempfile.TemporaryDirectory(dir=options.dir, prefix=".bench-") as folder:
-            pauses_s = found[who] = await kill_leaders(contender, pathlib.Path(folder), options)
-        rows += [row(who, [each[0] for each in pauses_s]), row(f"{who}, all others", [each[-1] for each in pauses_s])]
+            pauses_s = results[who] = await kill_leaders(contender, pathlib.Path(folder), options)
+        rows += [
+            row(who, [pauses[0] for pauses in pauses_s]),
+            row(f"{who}, all others", [pauses[-1] for pauses in pauses_s]),
+        ]
     print(f"kill -9 of the leader of {options.nodes} to the next answer, {options.kills} times, in milliseconds:\n")
     print(table(("", "median", "p90", "p99", "longest"), rows))
-    result = {"machine": about, "nodes": options.nodes, "pauses_s": found}
+    result = {"machine": machine, "nodes": options.nodes, "pauses_s": results}
     print(f"written: {write_json(NAME, result, options.out)}", file=sys.stderr)
 
 

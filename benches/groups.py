@@ -1,4 +1,4 @@
-"""Measures groups: how fast they are created, what they cost while idle, their backup, and their rates together.
+"""Measures groups: how fast they are created, what they cost while idle, their backup, and their total rate.
 
     python benches/groups.py                       # 10,000 groups; then 1, 16 and 256 of them in use
 
@@ -28,7 +28,7 @@ LOADS = [(1, 64), (16, 1024), (256, 16_384), (1, 256), (256, 256)]
 VALUE = bytes(64)
 
 
-class Kept(Counter):
+class SnapshottingCounter(Counter):
     """Counts entries, with snapshots."""
 
     def snapshot(self) -> bytes:
@@ -45,29 +45,29 @@ def resident_kib() -> float:
 
 async def idle_percent(seconds: float) -> float:
     """Return the share of a core that this process uses while it is idle, in per cent."""
-    begun, cpu = time.perf_counter(), time.process_time()
+    start, cpu = time.perf_counter(), time.process_time()
     await asyncio.sleep(seconds)
-    return 100 * (time.process_time() - cpu) / (time.perf_counter() - begun)
+    return 100 * (time.process_time() - cpu) / (time.perf_counter() - start)
 
 
-async def create(groups: list[aioraft.Groups[Kept]], count: int) -> float:
+async def create(groups: list[aioraft.Groups[SnapshottingCounter]], count: int) -> float:
     """Create `count` groups, and wait until all nodes have them and each has applied a proposal. Return the seconds."""
-    begun = time.perf_counter()
+    start = time.perf_counter()
     for first in range(0, count, CREATED_AT_ONCE):
         names = range(first, min(first + CREATED_AT_ONCE, count))
         opened = await asyncio.gather(*(groups[0].open(str(name), timeout=60) for name in names))
         await asyncio.gather(*(group.propose(VALUE, timeout=60) for group in opened))
     # A node learns of groups in the order of their creation.
-    await asyncio.gather(*(of_node.open(str(count - 1), timeout=60) for of_node in groups))
-    return time.perf_counter() - begun
+    await asyncio.gather(*(node_groups.open(str(count - 1), timeout=60) for node_groups in groups))
+    return time.perf_counter() - start
 
 
-async def rate(groups: list[aioraft.Groups[Kept]], count: int, in_flight: int, seconds: float) -> float:
+async def rate(groups: list[aioraft.Groups[SnapshottingCounter]], count: int, in_flight: int, seconds: float) -> float:
     """Return the proposals a second to `count` groups together. Each is called on the node that leads it."""
-    leaders: dict[str, aioraft.Group[Kept]] = {}
+    leaders: dict[str, aioraft.Group[SnapshottingCounter]] = {}
     for name in map(str, range(count)):
-        of_leader = next((node[name] for node in groups if node[name].status().role == "leader"), groups[0][name])
-        leaders[name] = of_leader
+        group = next((node[name] for node in groups if node[name].status().role == "leader"), groups[0][name])
+        leaders[name] = group
     done = collections.Counter[str]()
     until = time.perf_counter() + seconds
 
@@ -82,19 +82,20 @@ async def rate(groups: list[aioraft.Groups[Kept]], count: int, in_flight: int, s
 
 
 async def back_up(node: aioraft.Node[int], folder: pathlib.Path) -> tuple[list[float], float, int]:
-    """Return the seconds of a backup, of another one without new commands, and of `restore`; and the backup's bytes."""
-    file, client, taken = str(folder / "backup"), _core.AdminClient(node.address, cluster=node.cluster), list[float]()
+    """Return the seconds of two backups in a row, the seconds of `restore`, and the size of the backup in bytes."""
+    file, client = str(folder / "backup"), _core.AdminClient(node.address, cluster=node.cluster)
+    backups_s: list[float] = []
     for _ in range(2):
-        begun = time.perf_counter()
+        start = time.perf_counter()
         _, size, *_ = await asyncio.to_thread(client.backup, file, False, True, 60.0)
-        taken.append(time.perf_counter() - begun)
-    begun = time.perf_counter()
+        backups_s.append(time.perf_counter() - start)
+    start = time.perf_counter()
     await asyncio.to_thread(_core.restore, file, str(folder / "restored"), id=1, cluster="restored")
-    return taken, time.perf_counter() - begun, size
+    return backups_s, time.perf_counter() - start, size
 
 
-def has_moved(groups: aioraft.Groups[Kept], name: str) -> bool:
-    """Return whether this node has a copy of a group that has left the fourth node."""
+def has_moved(groups: aioraft.Groups[SnapshottingCounter], name: str) -> bool:
+    """Return whether this node has a copy of the group, and the group's members are nodes 1 to 3, without node 4."""
     try:
         return set(groups[name].members()) == {1, 2, 3}
     except KeyError:
@@ -104,20 +105,20 @@ def has_moved(groups: aioraft.Groups[Kept], name: str) -> bool:
 async def repair(folder: str, count: int) -> float:
     """Return the seconds until `count` groups have their three copies again after the loss of one of four nodes."""
     config = aioraft.Config(absence_timeout=1)
-    async with Cluster(4, Kept, config=config, data_dir=folder) as cluster:
+    async with Cluster(4, SnapshottingCounter, config=config, data_dir=folder) as cluster:
         await cluster.leader()
-        groups = [node.groups("counted", Kept, replicas=3) for node in cluster.nodes]
+        groups = [node.groups("counted", SnapshottingCounter, replicas=3) for node in cluster.nodes]
         names = list(map(str, range(count)))
         for first in range(0, count, CREATED_AT_ONCE):
             await asyncio.gather(*(groups[0].open(name, timeout=60) for name in names[first : first + CREATED_AT_ONCE]))
         await cluster.crash(4)
-        begun = time.perf_counter()
+        start = time.perf_counter()
         for name in names:
             while True:
                 if has_moved(groups[0], name):
                     break
                 await asyncio.sleep(0.05)
-        return time.perf_counter() - begun
+        return time.perf_counter() - start
 
 
 async def main(options: argparse.Namespace) -> None:
@@ -125,18 +126,18 @@ async def main(options: argparse.Namespace) -> None:
     with tempfile.TemporaryDirectory(dir=options.dir) as folder:
         repaired_s = await repair(folder, min(1000, options.groups))
     with tempfile.TemporaryDirectory(dir=options.dir) as folder:
-        async with Cluster(3, Kept, config=aioraft.Config(), data_dir=folder) as cluster:
+        async with Cluster(3, SnapshottingCounter, config=aioraft.Config(), data_dir=folder) as cluster:
             await cluster.leader()
             idle_before, memory_before = await idle_percent(5), resident_kib()
-            groups = [node.groups("counted", Kept) for node in cluster.nodes]
+            groups = [node.groups("counted", SnapshottingCounter) for node in cluster.nodes]
             created_s = await create(groups, options.groups)
             await asyncio.sleep(15)  # until the leaders are spread, and the groups rest
             idle, memory = await idle_percent(10), (resident_kib() - memory_before) / 3 / options.groups
-            backups, restored_s, bytes_of_backup = await back_up(cluster.nodes[0], pathlib.Path(folder))
+            backups, restored_s, backup_bytes = await back_up(cluster.nodes[0], pathlib.Path(folder))
             rates: dict[tuple[int, int], list[float]] = {load: [] for load in LOADS if load[0] <= options.groups}
             for _ in range(options.rounds):
-                for (count, in_flight), found in rates.items():
-                    found.append(await rate(groups, count, in_flight, options.seconds))
+                for (count, in_flight), samples in rates.items():
+                    samples.append(await rate(groups, count, in_flight, options.seconds))
     print(
         table(
             ["what", "found"],
@@ -144,18 +145,21 @@ async def main(options: argparse.Namespace) -> None:
                 [f"{options.groups:,} groups are created and have taken a proposal", f"{created_s:.1f} s"],
                 ["three nodes, idle, of a core", f"{idle:.1f} % ({idle_before:.1f} % without groups)"],
                 ["memory for each copy of a group", f"{memory:.0f} KiB"],
-                ["1,000 groups have three copies again after the loss of a node", f"{repaired_s:.1f} s"],
+                [
+                    f"{min(1000, options.groups):,} groups have three copies again after the loss of a node",
+                    f"{repaired_s:.1f} s",
+                ],
                 [
                     "`aioraft backup`, and again without new commands",
-                    f"{backups[0]:.1f} s, {backups[1]:.1f} s, {bytes_of_backup / 2**20:.1f} MiB",
+                    f"{backups[0]:.1f} s, {backups[1]:.1f} s, {backup_bytes / 2**20:.1f} MiB",
                 ],
                 ["`aioraft restore`", f"{restored_s:.1f} s"],
                 *(
                     [
                         f"proposals a second to {count} groups, {in_flight:,} in flight",
-                        f"{sorted(found)[len(found) // 2]:,.0f}",
+                        f"{sorted(samples)[len(samples) // 2]:,.0f}",
                     ]
-                    for (count, in_flight), found in rates.items()
+                    for (count, in_flight), samples in rates.items()
                 ),
             ],
         )

@@ -14,7 +14,7 @@ use hot::frames::Frames;
 use hot::logs::{Log, PlainFile};
 use hot::queues::Queues;
 
-const BATCHES: [u64; 3] = [1, 64, 1024];
+const BATCH_SIZES: [u64; 3] = [1, 64, 1024];
 
 fn main() {
     let mut criterion = Criterion::default().configure_from_args();
@@ -28,21 +28,21 @@ fn main() {
 fn engine(criterion: &mut Criterion) {
     for (name, nodes) in [("engine, one node", 1), ("engine, three nodes in one thread", 3)] {
         let mut engines = Engines::new(nodes);
-        in_batches(criterion, name, |count| engines.propose(count));
+        bench_batch_sizes(criterion, name, |count| engines.propose(count));
     }
 }
 
 fn log(criterion: &mut Criterion) {
     let mut log = Log::new();
-    in_batches(criterion, "log: append, durable", |count| log.append(count));
+    bench_batch_sizes(criterion, "log: append, durable", |count| log.append(count));
     let mut plain = PlainFile::new();
-    in_batches(criterion, "append + fdatasync of the same bytes", |count| plain.append(count));
+    bench_batch_sizes(criterion, "append + fdatasync of the same bytes", |count| plain.append(count));
 }
 
 fn frames(criterion: &mut Criterion) {
     for (name, decodes) in [("frames: encode", false), ("frames: decode", true)] {
-        let mut all = BATCHES.map(|count| (count, Frames::new(count)));
-        in_batches(criterion, name, |count| {
+        let mut all = BATCH_SIZES.map(|count| (count, Frames::new(count)));
+        bench_batch_sizes(criterion, name, |count| {
             let Some((_, frames)) = all.iter_mut().find(|(entries, _)| *entries == count) else { return };
             if decodes {
                 black_box(frames.decode());
@@ -55,14 +55,14 @@ fn frames(criterion: &mut Criterion) {
 
 fn bridge(criterion: &mut Criterion) {
     let mut queues = Queues::new();
-    in_batches(criterion, "bridge: both queues, without Python", |count| {
-        black_box(queues.cross(count));
+    bench_batch_sizes(criterion, "bridge: both queues, without Python", |count| {
+        black_box(queues.round_trip(count));
     });
 }
 
-fn in_batches(criterion: &mut Criterion, name: &str, mut run: impl FnMut(u64)) {
+fn bench_batch_sizes(criterion: &mut Criterion, name: &str, mut run: impl FnMut(u64)) {
     let mut group = criterion.benchmark_group(name);
-    for count in BATCHES {
+    for count in BATCH_SIZES {
         group.throughput(Throughput::Elements(count));
         group.bench_function(BenchmarkId::from_parameter(count), |bencher| bencher.iter(|| run(count)));
     }

@@ -37,20 +37,21 @@ const END: i32 = libc::SIGUSR2;
 
 /// Makes the C library copy memory in the same way on all processors. With `rep movsb`, each byte would count as an
 /// instruction.
-const SAME_EVERYWHERE: &str = "glibc.cpu.hwcaps=-AVX2,-AVX512F,-AVX512VL,-AVX512BW,-ERMS,-FSRM";
+const GLIBC_TUNABLES: &str = "glibc.cpu.hwcaps=-AVX2,-AVX512F,-AVX512VL,-AVX512BW,-ERMS,-FSRM";
 
 const COMMITTED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.txt");
 
-type Path = (&'static str, &'static str, fn());
+/// A path's name, its description, and the function that runs it.
+type HotPath = (&'static str, &'static str, fn());
 
-const PATHS: [Path; 5] = [
+const PATHS: [HotPath; 5] = [
     ("propose", "propose to applied, three engines", || {
         let mut engines = Engines::new(3);
         count(|| engines.propose(ENTRIES));
     }),
     ("drain", "through the bridge's two queues, without Python", || {
         let mut queues = Queues::new();
-        count(|| black_box(queues.cross(ENTRIES)));
+        count(|| black_box(queues.round_trip(ENTRIES)));
     }),
     ("encode", "into a frame", || {
         let mut frames = Frames::new(ENTRIES);
@@ -75,7 +76,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
     }
-    let counted = match PATHS.map(|(name, _, _)| counted(name)).into_iter().collect::<io::Result<Vec<_>>>() {
+    let counted = match PATHS.map(|(name, _, _)| count_instructions(name)).into_iter().collect::<io::Result<Vec<_>>>() {
         Ok(counted) => counted,
         Err(error) => {
             eprintln!("instructions cannot be counted: {error}; allow a process to trace its child (ptrace)");
@@ -106,9 +107,9 @@ fn count<T>(mut run: impl FnMut() -> T) {
 }
 
 /// In the parent: the instructions per entry on this path.
-fn counted(name: &str) -> io::Result<u64> {
+fn count_instructions(name: &str) -> io::Result<u64> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["--run", name, COUNTED]).env("GLIBC_TUNABLES", SAME_EVERYWHERE);
+    command.args(["--run", name, COUNTED]).env("GLIBC_TUNABLES", GLIBC_TUNABLES);
     // SAFETY: this is the only system call between fork and exec.
     unsafe {
         command.pre_exec(|| match libc::ptrace(libc::PTRACE_TRACEME, 0, 0, 0) {
@@ -138,9 +139,9 @@ fn counted(name: &str) -> io::Result<u64> {
     Ok(steps / ENTRIES)
 }
 
-fn resume(pid: i32, how: libc::c_uint, signal: i32) -> io::Result<()> {
+fn resume(pid: i32, request: libc::c_uint, signal: i32) -> io::Result<()> {
     // SAFETY: the child is stopped, and no memory is passed.
-    match unsafe { libc::ptrace(how, pid, 0, signal) } {
+    match unsafe { libc::ptrace(request, pid, 0, signal) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
@@ -157,7 +158,7 @@ fn wait(pid: i32) -> io::Result<Option<i32>> {
 }
 
 /// The committed counts for this architecture, by name.
-fn committed() -> BTreeMap<String, u64> {
+fn read_committed() -> BTreeMap<String, u64> {
     let text = std::fs::read_to_string(COMMITTED).unwrap_or_default();
     let lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let ours = lines.filter(|words| words.first() == Some(&std::env::consts::ARCH));
@@ -175,7 +176,7 @@ fn write(counted: &[u64]) {
 }
 
 fn compare(counted: &[u64]) -> ExitCode {
-    let committed = committed();
+    let committed = read_committed();
     let mut has_grown = false;
     println!("{:<8}{:>14}{:>11}{:>9}", "", "instructions", "committed", "change");
     for ((name, what, _), count) in PATHS.iter().zip(counted) {
@@ -193,8 +194,9 @@ fn compare(counted: &[u64]) -> ExitCode {
     }
     if has_grown {
         eprintln!(
-            "a hot path takes over {TOLERANCE_PERCENT} % more instructions than the committed count: find the cause, for example \
-             with valgrind --tool=callgrind {} --run NAME, or commit the new count (make instructions ARGS=--write)",
+            "a hot path takes over {TOLERANCE_PERCENT} % more instructions than the committed count: find the cause, \
+             for example with valgrind --tool=callgrind {} --run NAME, or commit the new count (make instructions \
+             ARGS=--write)",
             std::env::current_exe().unwrap_or_default().display()
         );
         return ExitCode::FAILURE;

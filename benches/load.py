@@ -1,4 +1,4 @@
-"""The load for all contenders: clients in one asyncio process, each with one call in flight."""
+"""The load for all measured systems: clients in one asyncio process, each with one call in flight."""
 
 from __future__ import annotations
 
@@ -34,9 +34,12 @@ class Load:
 
 
 async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
-    """Make calls, distributed over `calls`, and measure those that end after the warm-up. "calls" counts all."""
-    different = min(VALUES_MAX, VALUES_BYTES_MAX // load.value_bytes)
-    values = itertools.cycle([os.urandom(load.value_bytes) for _ in range(different)])
+    """Run the load, distributed over `calls`, and measure the calls that end after the warm-up.
+
+    The result "calls" counts all calls, including those of the warm-up.
+    """
+    value_count = min(VALUES_MAX, VALUES_BYTES_MAX // load.value_bytes)
+    values = itertools.cycle([os.urandom(load.value_bytes) for _ in range(value_count)])
     latencies_s = array.array("d")
     begin = time.perf_counter() + load.warm_up_s
     end = begin + load.seconds
@@ -55,7 +58,7 @@ async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
     async with asyncio.TaskGroup() as clients:
         for _, call in zip(range(load.in_flight), itertools.cycle(calls), strict=False):
             clients.create_task(client(call))
-    return figures(latencies_s, load.seconds) | {"calls": done, "lag_p99_ms": percentile_ms(await lag, 0.99)}
+    return summarize(latencies_s, load.seconds) | {"calls": done, "lag_p99_ms": percentile_ms(await lag, 0.99)}
 
 
 async def loop_lag(begin: float, end: float) -> list[float]:
@@ -69,20 +72,22 @@ async def loop_lag(begin: float, end: float) -> list[float]:
     return iterations_s
 
 
-async def longest_turn_ms(until: float) -> tuple[float, float]:
-    """Measure this event loop until the monotonic clock shows `until`. Return the longest time for which it ran no
-    other task, and the longest CPU time in between. The first is longer if other processes used the processors.
+async def longest_stall_ms(deadline: float) -> tuple[float, float]:
+    """Wake up periodically until `deadline` on the monotonic clock, to measure the stalls of this event loop.
+
+    Return the longest delay of a wake-up, and the most CPU time that this thread used between two wake-ups. The delay
+    also includes the time in which other processes used the processors.
     """
-    stood_s = worked_s = 0.0
-    while (last := time.monotonic()) < until:
-        busy_s = time.thread_time()
+    stall_s = cpu_s = 0.0
+    while (last := time.monotonic()) < deadline:
+        cpu_before_s = time.thread_time()
         await asyncio.sleep(LAG_PERIOD_S)
-        stood_s = max(stood_s, time.monotonic() - last - LAG_PERIOD_S)
-        worked_s = max(worked_s, time.thread_time() - busy_s)
-    return stood_s * 1000, worked_s * 1000
+        stall_s = max(stall_s, time.monotonic() - last - LAG_PERIOD_S)
+        cpu_s = max(cpu_s, time.thread_time() - cpu_before_s)
+    return stall_s * 1000, cpu_s * 1000
 
 
-def figures(latencies_s: Iterable[float], seconds: float) -> dict[str, float]:
+def summarize(latencies_s: Iterable[float], seconds: float) -> dict[str, float]:
     """Return the results of a measurement."""
     ordered = sorted(latencies_s)
     if not ordered:
@@ -91,19 +96,19 @@ def figures(latencies_s: Iterable[float], seconds: float) -> dict[str, float]:
     return {"rate": len(ordered) / seconds, "p50_ms": p50, "p99_ms": p99, "calls": len(ordered)}
 
 
-def percentile_ms(seconds: Iterable[float], part: float) -> float:
-    """Return a percentile in milliseconds, or 0 if there are no values. `part` is between 0 and 1."""
+def percentile_ms(seconds: Iterable[float], quantile: float) -> float:
+    """Return a percentile in milliseconds, or 0 if there are no values. `quantile` is between 0 and 1."""
     ordered = sorted(seconds)
-    return ordered[int(len(ordered) * part)] * 1000 if ordered else 0.0
+    return ordered[int(len(ordered) * quantile)] * 1000 if ordered else 0.0
 
 
-def to_keys(put: Callable[[str, bytes], Awaitable[object]], keys: int) -> Call:
+def put_to_keys(put: Callable[[str, bytes], Awaitable[object]], keys: int) -> Call:
     """Return a call that puts its value under the next of `keys` keys, which are used in a random order."""
     shuffled = itertools.cycle(random.sample([f"key-{key}" for key in range(keys)], keys))
     return lambda value: put(next(shuffled), value)
 
 
-async def hold(lock: AbstractAsyncContextManager[object]) -> None:
+async def acquire_and_release(lock: AbstractAsyncContextManager[object]) -> None:
     async with lock:
         pass
 
@@ -115,12 +120,12 @@ async def run_loads(calls: Mapping[str, Sequence[Call]]) -> None:
 
 
 async def run_load(
-    command: dict[str, Any], calls: Mapping[str, Sequence[Call]], more: Callable[[], dict[str, float]] = dict
+    command: dict[str, Any], calls: Mapping[str, Sequence[Call]], extra_results: Callable[[], dict[str, float]] = dict
 ) -> None:
-    """Run a load, and send its results and those of `more`, or the error."""
+    """Run a load, and send its results and those of `extra_results`, or the error."""
     load = Load(**command["load"])
     try:
-        send({"found": await measure(load, calls[load.what]) | more()})
+        send({"found": await measure(load, calls[load.what]) | extra_results()})
     except (Exception, ExceptionGroup) as error:
         first = error.exceptions[0] if isinstance(error, ExceptionGroup) else error
         send({"found": {"failed": f"{type(first).__name__}: {first}"[:200]}})

@@ -19,33 +19,33 @@ from contextlib import AsyncExitStack
 import aioraft
 from child import Usage, agreed_leader
 from contenders import aioraft_nodes, reserved_addresses
-from report import RESULTS, machine, table, write_json
+from report import RESULTS, machine_info, table, write_json
 
 STEPS = 10
 IN_FLIGHT = 1024
 BATCH = 10_000
 
 
-class Counted(aioraft.StateMachine[None]):
-    """Counts entries, and records the times of the first one and of the one with a given number."""
+class ReplayCounter(aioraft.StateMachine[None]):
+    """Counts entries, and records when the first entry and the `last`-th entry are applied."""
 
-    def __init__(self, number: int) -> None:
+    def __init__(self, last: int) -> None:
         self.count = 0
         self.began_at = 0.0
         self.ended_at: asyncio.Future[float] = asyncio.get_running_loop().create_future()
-        self._number = number
+        self._last = last
 
     def apply(self, entry: aioraft.Entry) -> None:
         del entry
         self.began_at = self.began_at or time.perf_counter()
         self.count += 1
-        if self.count == self._number:
+        if self.count == self._last:
             self.ended_at.set_result(time.perf_counter())
 
 
-async def memory(proposals: int, folder: pathlib.Path) -> list[dict[str, float]]:
+async def measure_memory(proposals: int, folder: pathlib.Path) -> list[dict[str, float]]:
     """Return the resident memory of all three processes after each tenth of the proposals."""
-    found: list[dict[str, float]] = []
+    samples: list[dict[str, float]] = []
     async with AsyncExitStack() as stack:
         nodes = (await aioraft_nodes(stack, folder, "--snapshots")).children
         leader = nodes[await agreed_leader(nodes.values())]
@@ -54,41 +54,41 @@ async def memory(proposals: int, folder: pathlib.Path) -> list[dict[str, float]]
             leader.send(repeat={"calls": proposals // STEPS, "in_flight": IN_FLIGHT})
             await leader.expect("repeated", timeout_s=600)
             done = (step + 1) * (proposals // STEPS)
-            found.append({"proposals": done, "resident_mib": usage.resident_bytes() / 2**20})
-            print(f"{done:,} proposals, {found[-1]['resident_mib']:,.0f} MiB", file=sys.stderr)
-    return found
+            samples.append({"proposals": done, "resident_mib": usage.resident_bytes() / 2**20})
+            print(f"{done:,} proposals, {samples[-1]['resident_mib']:,.0f} MiB", file=sys.stderr)
+    return samples
 
 
-async def reopening(entries: int, folder: pathlib.Path) -> dict[str, float]:
-    """Return the seconds until a node with such a log is open, and the entries that it replays per second."""
+async def measure_reopening(entries: int, folder: pathlib.Path) -> dict[str, float]:
+    """Return the seconds until a node with a log of `entries` is open, and the entries that it replays per second."""
     with reserved_addresses(1) as members:
 
-        def node(machine: Counted) -> aioraft.Node[None]:
-            return aioraft.Node(id=1, members=members, data_dir=folder, state_machine=machine)
+        def node(counter: ReplayCounter) -> aioraft.Node[None]:
+            return aioraft.Node(id=1, members=members, data_dir=folder, state_machine=counter)
 
-        async with node(Counted(0)) as before:
+        async with node(ReplayCounter(0)) as writer:
             for _ in range(max(1, entries // BATCH)):
-                await before.propose_many([bytes(64)] * BATCH)
-        machine = Counted(max(1, entries // BATCH) * BATCH)
+                await writer.propose_many([bytes(64)] * BATCH)
+        counter = ReplayCounter(max(1, entries // BATCH) * BATCH)
         start = time.perf_counter()
-        async with node(machine):
+        async with node(counter):
             opened = time.perf_counter()
-            took_s = await machine.ended_at - machine.began_at
-    return {"entries": machine.count, "open_s": opened - start, "replayed_per_s": machine.count / took_s}
+            took_s = await counter.ended_at - counter.began_at
+    return {"entries": counter.count, "open_s": opened - start, "replayed_per_s": counter.count / took_s}
 
 
 async def main(options: argparse.Namespace) -> None:
-    about = machine()
+    machine = machine_info()
     with tempfile.TemporaryDirectory(dir=options.dir, prefix=".bench-") as root:
-        grown = await memory(options.proposals, pathlib.Path(root) / "memory")
-        opened = await reopening(options.entries, pathlib.Path(root) / "reopening")
-    rows = [(f"{step['proposals']:,}", step["resident_mib"]) for step in grown]
+        memory = await measure_memory(options.proposals, pathlib.Path(root) / "memory")
+        opened = await measure_reopening(options.entries, pathlib.Path(root) / "reopening")
+    rows = [(f"{step['proposals']:,}", step["resident_mib"]) for step in memory]
     print(table(("proposals", "MiB of three processes"), rows))
     print(
         f"A log of {options.entries:,} entries is open after {opened['open_s']:.2f} s, and "
         f"{opened['replayed_per_s']:,.0f} entries a second are replayed."
     )
-    write_json("long-run", {"machine": about, "memory": grown, "reopening": opened}, options.out)
+    write_json("long-run", {"machine": machine, "memory": memory, "reopening": opened}, options.out)
 
 
 if __name__ == "__main__":

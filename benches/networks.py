@@ -38,15 +38,15 @@ class Counter(aioraft.StateMachine[int]):
 
 async def median_ms(call: Callable[[], Awaitable[object]]) -> float:
     """Return the median duration of sequential calls."""
-    took: list[float] = []
+    durations_s: list[float] = []
     for _ in range(CALLS):
-        began = time.perf_counter()
+        start = time.perf_counter()
         await call()
-        took.append(time.perf_counter() - began)
-    return 1000 * statistics.median(took)
+        durations_s.append(time.perf_counter() - start)
+    return 1000 * statistics.median(durations_s)
 
 
-async def locked(node: aioraft.Node[int]) -> None:
+async def acquire_and_release(node: aioraft.Node[int]) -> None:
     async with node.lock("alone"):
         pass
 
@@ -65,13 +65,13 @@ async def per_second(node: aioraft.Node[int], seconds: float) -> float:
     return done / seconds
 
 
-async def without_leader_s(cluster: Cluster[int], leader: int) -> float:
+async def failover_s(cluster: Cluster[int], leader: int) -> float:
     """Return the time from the isolation of the leader to the next committed proposal."""
-    began = time.perf_counter()
+    start = time.perf_counter()
     cluster.isolate(leader)
     other = next(node for node in cluster.nodes if node.id != leader)
     await other.propose(b"x", timeout=None)
-    return time.perf_counter() - began
+    return time.perf_counter() - start
 
 
 async def measure(round_trip_ms: float, config: aioraft.Config) -> dict[str, str]:
@@ -89,11 +89,11 @@ async def measure(round_trip_ms: float, config: aioraft.Config) -> dict[str, str
                 "follower": f"{await median_ms(lambda: follower.propose(b'x', timeout=None)):.0f}",
                 "read_barrier, leader": f"{await median_ms(lambda: leader.read_barrier(timeout=None)):.0f}",
                 "its follower": f"{await median_ms(lambda: follower.read_barrier(timeout=None)):.0f}",
-                "lock, leader": f"{await median_ms(lambda: locked(leader)):.0f}",
+                "lock, leader": f"{await median_ms(lambda: acquire_and_release(leader)):.0f}",
                 f"{IN_FLIGHT} in flight, per second": f"{await per_second(leader, 2):,.0f}",
             }
             row["other leaders meanwhile"] = str(leader.status().term - term)
-            row["without leader s"] = f"{await without_leader_s(cluster, (await cluster.leader()).id):.1f}"
+            row["without leader s"] = f"{await failover_s(cluster, (await cluster.leader()).id):.1f}"
             cluster.heal()
             return row
 
@@ -103,9 +103,9 @@ async def main() -> None:
     parser.add_argument("--round-trips", type=float, nargs="+", default=[0, 20, 80, 200], metavar="MS")
     parser.add_argument("--election-timeout", type=float, default=1.0, metavar="S")
     parser.add_argument("--heartbeat-interval", type=float, default=0.1, metavar="S")
-    given = parser.parse_args()
-    config = aioraft.Config(election_timeout=given.election_timeout, heartbeat_interval=given.heartbeat_interval)
-    rows = [await measure(round_trip, config) for round_trip in given.round_trips]
+    options = parser.parse_args()
+    config = aioraft.Config(election_timeout=options.election_timeout, heartbeat_interval=options.heartbeat_interval)
+    rows = [await measure(round_trip, config) for round_trip in options.round_trips]
     print(table(list(rows[0]), [list(row.values()) for row in rows]))
 
 

@@ -3,7 +3,7 @@
     python pysyncobj_node.py JOURNAL BATCH KEYS OWN OTHER OTHER
 
 PySyncObj calls back on its own thread. The results are passed to the asyncio loop in batches, which is the cheapest way
-to await them. It reads and writes the same messages as bench_node.py.
+to await them. This program reads and writes the same messages as bench_node.py.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 from pysyncobj.batteries import ReplCounter, ReplDict, ReplQueue
 
-from load import Call, run_loads, send, to_keys
+from load import Call, put_to_keys, run_loads, send
 
 TIMEOUT_S = 30.0
 POLL_INTERVAL_S = 0.2
@@ -36,24 +36,24 @@ class Awaitables:
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._ended: collections.deque[tuple[asyncio.Future[None], int]] = collections.deque()
-        self._is_woken = False
+        self._completed: collections.deque[tuple[asyncio.Future[None], int]] = collections.deque()
+        self._is_drain_scheduled = False
 
     def call(self, method: Callable[..., object], *args: object) -> asyncio.Future[None]:
         future = self._loop.create_future()
-        method(*args, callback=lambda _, reason: self._end(future, reason))
+        method(*args, callback=lambda _, reason: self._complete(future, reason))
         return future
 
-    def _end(self, future: asyncio.Future[None], reason: int) -> None:
-        self._ended.append((future, reason))
-        if not self._is_woken:
-            self._is_woken = True
+    def _complete(self, future: asyncio.Future[None], reason: int) -> None:
+        self._completed.append((future, reason))
+        if not self._is_drain_scheduled:
+            self._is_drain_scheduled = True
             self._loop.call_soon_threadsafe(self._drain)
 
     def _drain(self) -> None:
-        self._is_woken = False
-        while self._ended:
-            future, reason = self._ended.popleft()
+        self._is_drain_scheduled = False
+        while self._completed:
+            future, reason = self._completed.popleft()
             if reason == FAIL_REASON.SUCCESS:
                 future.set_result(None)
             else:
@@ -70,9 +70,9 @@ async def report_leader(replica: Replica) -> None:
 
 
 async def main(journal: str, use_batch: bool, keys: int, own: str, others: list[str]) -> None:
-    shared, counter, queue = ReplDict(), ReplCounter(), ReplQueue()
+    dictionary, counter, queue = ReplDict(), ReplCounter(), ReplQueue()
     conf = SyncObjConf(journalFile=journal, appendEntriesUseBatch=use_batch)
-    replica = Replica(own, others, conf, consumers=[shared, counter, queue] if keys else None)
+    replica = Replica(own, others, conf, consumers=[dictionary, counter, queue] if keys else None)
     async with asyncio.timeout(TIMEOUT_S):
         while not replica.isReady():  # noqa: ASYNC110  # its callback runs on another thread
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -80,16 +80,16 @@ async def main(journal: str, use_batch: bool, keys: int, own: str, others: list[
     reporting = asyncio.create_task(report_leader(replica))
     call = Awaitables().call
 
-    async def pass_through(value: bytes) -> None:
+    async def put_and_take(value: bytes) -> None:
         """Two commands: this queue has no leases."""
         await call(queue.put, value)
         await call(queue.get)
 
     calls: dict[str, list[Call]] = {
         "propose": [functools.partial(call, replica.take)],
-        "put": [to_keys(functools.partial(call, shared.set), keys)],
+        "put": [put_to_keys(functools.partial(call, dictionary.set), keys)],
         "add": [lambda _: call(counter.inc)],
-        "queue": [pass_through],
+        "queue": [put_and_take],
     }
     await run_loads(calls)
     reporting.cancel()

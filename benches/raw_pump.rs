@@ -14,7 +14,7 @@ use raft::storage::MemStorage;
 use raft::{Config, RawNode};
 
 /// Applied entries that stay in the log.
-const TRAIL: u64 = 1000;
+const RETAINED_ENTRIES: u64 = 1000;
 
 fn node(id: u64, batch_append: bool) -> RawNode<MemStorage> {
     let config = Config { id, max_size_per_msg: 1 << 20, batch_append, ..Config::default() };
@@ -28,9 +28,9 @@ const METHODS: [&str; 5] = ["propose", "ready", "append", "advance", "step"];
 
 /// The time that each method has taken, if that is measured.
 #[derive(Default)]
-struct Spent(Option<[Duration; METHODS.len()]>);
+struct Timings(Option<[Duration; METHODS.len()]>);
 
-impl Spent {
+impl Timings {
     fn measure<T>(&mut self, method: usize, work: impl FnOnce() -> T) -> T {
         let Some(spent) = &mut self.0 else { return work() };
         let begin = Instant::now();
@@ -41,9 +41,9 @@ impl Spent {
 }
 
 /// Processes a `Ready` of a node. Returns the number of applied entries.
-fn handle(node: &mut RawNode<MemStorage>, wire: &mut Vec<Message>, spent: &mut Spent) -> usize {
+fn handle_ready(node: &mut RawNode<MemStorage>, messages: &mut Vec<Message>, spent: &mut Timings) -> usize {
     let mut ready = spent.measure(1, || node.ready());
-    wire.extend(ready.take_messages());
+    messages.extend(ready.take_messages());
     let storage = node.store().clone();
     let mut core = storage.wl();
     spent.measure(2, || core.append(ready.entries())).expect("entries that fit");
@@ -51,30 +51,30 @@ fn handle(node: &mut RawNode<MemStorage>, wire: &mut Vec<Message>, spent: &mut S
         core.set_hardstate(hard_state.clone());
     }
     drop(core);
-    wire.extend(ready.take_persisted_messages());
+    messages.extend(ready.take_persisted_messages());
     let committed = ready.take_committed_entries();
     let mut light = spent.measure(3, || node.advance(ready));
     if let Some(index) = light.commit_index() {
         storage.wl().mut_hard_state().commit = index;
     }
-    wire.extend(light.take_messages());
+    messages.extend(light.take_messages());
     let applied = committed.len() + light.take_committed_entries().len();
     node.advance_apply();
     applied
 }
 
-fn settle(nodes: &mut [RawNode<MemStorage>], spent: &mut Spent) -> usize {
-    let (mut wire, mut applied) = (Vec::new(), 0);
+fn run_until_idle(nodes: &mut [RawNode<MemStorage>], spent: &mut Timings) -> usize {
+    let (mut messages, mut applied) = (Vec::new(), 0);
     loop {
         for node in nodes.iter_mut() {
             while node.has_ready() {
-                applied += handle(node, &mut wire, spent);
+                applied += handle_ready(node, &mut messages, spent);
             }
         }
-        if wire.is_empty() {
+        if messages.is_empty() {
             return applied;
         }
-        for message in wire.drain(..) {
+        for message in messages.drain(..) {
             spent.measure(4, || nodes[message.to as usize - 1].step(message)).expect("a message that fits");
         }
     }
@@ -82,24 +82,24 @@ fn settle(nodes: &mut [RawNode<MemStorage>], spent: &mut Spent) -> usize {
 
 fn main() {
     let arguments = std::env::args().skip(1).map(|it| it.parse().expect("a number")).collect::<Vec<f64>>();
-    let [seconds, bytes, batch, joined, timed] = arguments[..] else {
+    let [seconds, bytes, batch, batch_append, timed] = arguments[..] else {
         panic!("raw_pump SECONDS BYTES BATCH JOINED TIMED")
     };
-    let (seconds, batch, joined) = (Duration::from_secs_f64(seconds), batch as usize, joined > 0.0);
+    let (seconds, batch, batch_append) = (Duration::from_secs_f64(seconds), batch as usize, batch_append > 0.0);
     let data = vec![b'x'; bytes as usize];
-    let mut nodes = [1, 2, 3].map(|id| node(id, joined));
+    let mut nodes = [1, 2, 3].map(|id| node(id, batch_append));
     nodes[0].campaign().expect("an election");
-    settle(&mut nodes, &mut Spent::default());
-    let mut spent = Spent((timed > 0.0).then(Default::default));
+    run_until_idle(&mut nodes, &mut Timings::default());
+    let mut spent = Timings((timed > 0.0).then(Default::default));
     let (begin, mut applied) = (Instant::now(), 0);
     while begin.elapsed() < seconds {
         for _ in 0..batch {
             let data = data.clone();
             spent.measure(0, || nodes[0].propose(Vec::new(), data)).expect("a proposal");
         }
-        applied += settle(&mut nodes, &mut spent);
+        applied += run_until_idle(&mut nodes, &mut spent);
         for node in &mut nodes {
-            let keep_from = node.raft.raft_log.applied.saturating_sub(TRAIL);
+            let keep_from = node.raft.raft_log.applied.saturating_sub(RETAINED_ENTRIES);
             node.store().wl().compact(keep_from).expect("a log that reaches so far");
         }
     }

@@ -13,24 +13,24 @@ from redis.asyncio import Redis
 from redis.asyncio.retry import Retry
 from redis.backoff import ConstantBackoff
 
-from load import Call, hold, run_loads, send, to_keys
+from load import Call, acquire_and_release, put_to_keys, run_loads, send
 
 LOCK_TTL_S = 10  # the default of aioraft's locks
 CONNECTIONS_MAX = 4096  # redis-py needs one for each call in flight
 
 
-def calls_of(client: Any, keys: int) -> dict[str, list[Call]]:
-    async def pass_through(value: bytes) -> None:
+def make_calls(client: Any, keys: int) -> dict[str, list[Call]]:
+    async def put_and_take(value: bytes) -> None:
         """The reliable queue of Redis' manual: an item is in a second list until it is done."""
         await client.lpush("queue", value)
         await client.lrem("taken", -1, await client.lmove("queue", "taken", "RIGHT", "LEFT"))
 
     return {
-        "put": [to_keys(client.set, keys)],
+        "put": [put_to_keys(client.set, keys)],
         "add": [lambda _: client.incr("counter")],
-        "queue": [pass_through],
+        "queue": [put_and_take],
         "read": [lambda _: client.get("counter")],
-        "lock": [lambda _: hold(client.lock("bench", timeout=LOCK_TTL_S))],
+        "lock": [lambda _: acquire_and_release(client.lock("bench", timeout=LOCK_TTL_S))],
     }
 
 
@@ -41,7 +41,7 @@ async def main(address: str, keys: int) -> None:
     async with Redis(host=host, port=int(port), retry=retry, max_connections=CONNECTIONS_MAX) as client:
         await client.ping()
         send({"ready": True})
-        await run_loads(calls_of(client, keys))
+        await run_loads(make_calls(client, keys))
 
 
 if __name__ == "__main__":

@@ -27,14 +27,14 @@ TITLES = {
 }
 SPEEDS = {"per second": ("rate",), "ms, median-p99": ("p50_ms", "p99_ms")}
 COSTS = {"CPU us each": ("cpu_us",), "peak MiB": ("peak_mib",)}
-"""Titles of the published figures, and the results that each consists of."""
+"""`SPEEDS` and `COSTS` map the title of each published figure to its keys in `Cell.found`."""
 README = HERE.parent / "README.md"
 PAGE = HERE.parent / "docs" / "performance.md"
 
 
 @dataclasses.dataclass(frozen=True)
 class Cell:
-    """One measurement: the system, the load and the results, or the reason in `failed`."""
+    """One measurement: the system (`who`), the load, and the results (`found`), or an error in `found["failed"]`."""
 
     who: str
     load: Load
@@ -49,17 +49,22 @@ def medians(cells: Iterable[Cell]) -> list[Cell]:
     for cell in cells:
         rounds.setdefault((cell.who, cell.load), []).append(cell)
     return [
-        Cell(who, load, _median([cell.found for cell in of]), next((cell.note for cell in of if cell.note), None))
-        for (who, load), of in rounds.items()
+        Cell(
+            who,
+            load,
+            _median([cell.found for cell in repeats]),
+            next((cell.note for cell in repeats if cell.note), None),
+        )
+        for (who, load), repeats in rounds.items()
     ]
 
 
-def _median(all_found: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    good = [found for found in all_found if "failed" not in found]
-    if not good:
-        return all_found[0]
-    middle: dict[str, Any] = {key: statistics.median(found[key] for found in good) for key in good[0]}
-    return middle | {"rounds": len(good), "rounds_failed": len(all_found) - len(good)}
+def _median(all_results: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    succeeded = [found for found in all_results if "failed" not in found]
+    if not succeeded:
+        return all_results[0]
+    result: dict[str, Any] = {key: statistics.median(found[key] for found in succeeded) for key in succeeded[0]}
+    return result | {"rounds": len(succeeded), "rounds_failed": len(all_results) - len(succeeded)}
 
 
 def load_tables(cells: Iterable[Cell], ours: str) -> str:
@@ -80,36 +85,42 @@ def load_tables(cells: Iterable[Cell], ours: str) -> str:
 def comparison(cells: Sequence[Cell]) -> str:
     """Return tables of proposals, with a row for each system: `SPEEDS` for all loads, and `COSTS` for the highest ones.
 
-    A last table has the other loads, and the systems that were not measured with all of these.
+    A last table has the other loads, and the systems that were not measured with every load of proposals.
     """
     found = {(cell.who, cell.load): cell for cell in cells}
-    loads = sorted({load for _, load in found if load.what == "propose"}, key=lambda it: (it.value_bytes, it.in_flight))
+    loads = sorted(
+        {load for _, load in found if load.what == "propose"}, key=lambda load: (load.value_bytes, load.in_flight)
+    )
     systems = [who for who in dict.fromkeys(who for who, _ in found) if all((who, load) in found for load in loads)]
     lowest = {load.value_bytes: load for load in reversed(loads)}.values()
     highest = {load.value_bytes: load for load in loads}.values()
     names = [f"{load.value_bytes:,} bytes: {load.in_flight}" if load in lowest else load.in_flight for load in loads]
     text = ""
     for title, keys in SPEEDS.items():
-        rows = [(who, *(_figure(found[who, load], keys) for load in loads)) for who in systems]
+        rows = [(who, *(_format_figure(found[who, load], keys) for load in loads)) for who in systems]
         text += f"{table((title, *map(str, names)), rows)}\n"
     titles = [f"{load.value_bytes:,} bytes: {title}" for load in highest for title in COSTS]
-    rows = [(who, *(_figure(found[who, load], keys) for load in highest for keys in COSTS.values())) for who in systems]
+    rows = [
+        (who, *(_format_figure(found[who, load], keys) for load in highest for keys in COSTS.values()))
+        for who in systems
+    ]
     text += f"{table((f'{loads[-1].in_flight} in flight', *titles), rows)}\n"
     figures = SPEEDS | COSTS
     others = [cell for cell in cells if cell.who not in systems or cell.load not in loads]
     text += table(
-        ("", *figures), [(_named(cell), *(_figure(cell, keys) for keys in figures.values())) for cell in others]
+        ("", *figures),
+        [(_row_label(cell), *(_format_figure(cell, keys) for keys in figures.values())) for cell in others],
     )
     return text + "".join(f"\n{line}" for line in dict.fromkeys(chain(*map(_remarks, cells)))) + "\n"
 
 
-def _named(cell: Cell) -> str:
+def _row_label(cell: Cell) -> str:
     what = f"{cell.load.value_bytes:,} bytes" if cell.load.what == "propose" else TITLES[cell.load.what].lower()
     return f"{cell.who}: {what}, {cell.load.in_flight} in flight"
 
 
-def _figure(cell: Cell, keys: Sequence[str]) -> str:
-    return "failed" if "failed" in cell.found else "-".join(_shown(float(cell.found[key])) for key in keys)
+def _format_figure(cell: Cell, keys: Sequence[str]) -> str:
+    return "failed" if "failed" in cell.found else "-".join(_format_value(float(cell.found[key])) for key in keys)
 
 
 def _remarks(cell: Cell) -> Iterator[str]:
@@ -118,8 +129,8 @@ def _remarks(cell: Cell) -> Iterator[str]:
     if "failed" in cell.found:
         yield f"- {cell.who} failed: {cell.found['failed']}."
     elif failed := cell.found["rounds_failed"]:
-        at = f"with {cell.load.in_flight} in flight of {cell.load.value_bytes:,} bytes"
-        yield f"- {cell.who} failed in {failed} of {failed + cell.found['rounds']} rounds {at}."
+        load_text = f"with {cell.load.in_flight} in flight of {cell.load.value_bytes:,} bytes"
+        yield f"- {cell.who} failed in {failed} of {failed + cell.found['rounds']} rounds {load_text}."
 
 
 def _row(cell: Cell, our_rate: float | None, ours: str) -> list[object]:
@@ -133,7 +144,7 @@ def _row(cell: Cell, our_rate: float | None, ours: str) -> list[object]:
 
 def table(titles: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
     """Return an aligned Markdown table. Columns of numbers are right-aligned."""
-    texts = [titles, *([_shown(cell) for cell in row] for row in rows)]
+    texts = [titles, *([_format_value(cell) for cell in row] for row in rows)]
     widths = [max(len(row[column]) for row in texts) for column in range(len(titles))]
     is_number = [
         all(re.match(r"([\d.,-]*x?|failed)$", row[column]) for row in texts[1:]) for column in range(len(titles))
@@ -151,14 +162,14 @@ def table(titles: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
     return "".join(f"| {line} |\n" for line in (lines[0], rule, *lines[1:]))
 
 
-def _shown(value: object) -> str:
+def _format_value(value: object) -> str:
     """Format a number with three significant digits."""
     if not isinstance(value, float):
         return "" if value is None else str(value)
     return f"{value:,.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
-def machine() -> dict[str, Any]:
+def machine_info() -> dict[str, Any]:
     """Return the hardware and the versions of the software."""
     model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
     versions = {package: _version(package) for package in ("aioraft", "aetcd", "grpcio", "pysyncobj", "redis")}
@@ -174,11 +185,11 @@ def machine() -> dict[str, Any]:
     }
 
 
-def described(about: dict[str, Any], rounds: int, seconds: float) -> str:
-    """Return the sentence above published tables. `about` is what `machine` has returned."""
-    on = f"{about['cpu']}, {about['cores']} cores, Linux {about['kernel']}, Python {about['python']}"
-    on += "".join(f", {name} {version}" for name, version in about["versions"].items() if version)
-    return f"Medians of {rounds} rounds of {seconds:g} s; {on}."
+def describe_run(machine: dict[str, Any], rounds: int, seconds: float) -> str:
+    """Return the sentence above published tables. `machine` is the result of `machine_info`."""
+    setup = f"{machine['cpu']}, {machine['cores']} cores, Linux {machine['kernel']}, Python {machine['python']}"
+    setup += "".join(f", {name} {version}" for name, version in machine["versions"].items() if version)
+    return f"Medians of {rounds} rounds of {seconds:g} s; {setup}."
 
 
 def _first_line(*command: str) -> str | None:
@@ -199,11 +210,11 @@ def write_json(name: str, result: dict[str, Any], folder: pathlib.Path = RESULTS
     """Write the results to a file, which replaces an earlier one."""
     folder.mkdir(exist_ok=True)
     path = folder / f"{name}.json"
-    path.write_text(json.dumps(result, indent=1, default=_plain) + "\n")
+    path.write_text(json.dumps(result, indent=1, default=_to_json) + "\n")
     return path
 
 
-def _plain(value: object) -> object:
+def _to_json(value: object) -> object:
     return dataclasses.asdict(value) if dataclasses.is_dataclass(value) and not isinstance(value, type) else str(value)
 
 

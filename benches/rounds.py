@@ -1,4 +1,4 @@
-"""Measures contenders in turns. Each round starts all of them anew, and rotates their order by one."""
+"""Measures systems in turns. Each round restarts all of them, and rotates their order by one."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from report import Cell
 Plan = Sequence[tuple[Contender, Sequence[Load]]]
 
 
-async def in_turns(plans: Sequence[Plan], rounds: int, directory: str) -> list[Cell]:
+async def run_rounds(plans: Sequence[Plan], rounds: int, directory: str) -> list[Cell]:
     """Measure all of `plans` in each of `rounds`, on the disk of `directory`. Writes the progress to standard error."""
     cells: list[Cell] = []
     begin = time.monotonic()
@@ -32,11 +32,11 @@ async def in_turns(plans: Sequence[Plan], rounds: int, directory: str) -> list[C
                     step = f"round {number + 1} of {rounds}: {contender.name}, {loads[0].value_bytes} bytes"
                     print(f"[{time.monotonic() - begin:4.0f} s] {step}", file=sys.stderr)
                     with tempfile.TemporaryDirectory(dir=root) as folder:
-                        cells += await turn(contender, loads, pathlib.Path(folder))
+                        cells += await measure_contender(contender, loads, pathlib.Path(folder))
     return cells
 
 
-async def turn(contender: Contender, loads: Sequence[Load], folder: pathlib.Path) -> list[Cell]:
+async def measure_contender(contender: Contender, loads: Sequence[Load], folder: pathlib.Path) -> list[Cell]:
     """Start a contender, and measure one load after the other."""
     cells: list[Cell] = []
     try:
@@ -46,16 +46,16 @@ async def turn(contender: Contender, loads: Sequence[Load], folder: pathlib.Path
                 cells.append(Cell(contender.name, load, found))
     except NoAnswerError as error:
         cells += [Cell(contender.name, load, {"failed": str(error)}) for load in loads[len(cells) :]]
-    note = alarms(contender, folder)
+    note = alarm_note(contender, folder)
     return [dataclasses.replace(cell, note=note) for cell in cells]
 
 
-def alarms(contender: Contender, folder: pathlib.Path) -> str | None:
+def alarm_note(contender: Contender, folder: pathlib.Path) -> str | None:
     """Return a remark if the contender has logged that its answers may be wrong."""
-    if contender.alarm is None:
+    if contender.alarm_text is None:
         return None
-    times = sum(log.read_text(errors="replace").count(contender.alarm) for log in folder.glob("*.log"))
-    return f'its nodes logged "{contender.alarm}" ({times}x)' if times else None
+    times = sum(log.read_text(errors="replace").count(contender.alarm_text) for log in folder.glob("*.log"))
+    return f'its nodes logged "{contender.alarm_text}" ({times}x)' if times else None
 
 
 async def measure(cluster: Cluster, load: Load) -> dict[str, Any]:
@@ -64,9 +64,9 @@ async def measure(cluster: Cluster, load: Load) -> dict[str, Any]:
     share = dataclasses.replace(load, in_flight=load.in_flight // len(cluster.callers))
     for caller in cluster.callers:
         caller.send(load=dataclasses.asdict(share))
-    of_callers: list[dict[str, Any]] = [await caller.expect("found", load.seconds + 60) for caller in cluster.callers]
-    if failed := [found for found in of_callers if "failed" in found]:
+    results: list[dict[str, Any]] = [await caller.expect("found", load.seconds + 60) for caller in cluster.callers]
+    if failed := [found for found in results if "failed" in found]:
         return failed[0]
     # Rates and calls are summed over the callers. For each latency, the highest value is used.
-    found = {key: (sum if key in ("rate", "calls") else max)(it[key] for it in of_callers) for key in of_callers[0]}
+    found = {key: (sum if key in ("rate", "calls") else max)(result[key] for result in results) for key in results[0]}
     return {"cpu_us": usage.cpu_s() / found["calls"] * 1e6, "peak_mib": usage.peak_bytes() / 2**20} | found

@@ -16,8 +16,19 @@ import sys
 import chart
 from contenders import DISK, aioraft, etcd, from_command, pysyncobj, without_python
 from load import Load
-from report import PAGE, README, RESULTS, comparison, described, load_tables, machine, medians, publish, write_json
-from rounds import Plan, in_turns
+from report import (
+    PAGE,
+    README,
+    RESULTS,
+    comparison,
+    describe_run,
+    load_tables,
+    machine_info,
+    medians,
+    publish,
+    write_json,
+)
+from rounds import Plan, run_rounds
 
 NAME = "side-by-side"
 OURS = aioraft()
@@ -29,7 +40,7 @@ PEERS = (
     pysyncobj(batch=True),
     pysyncobj(batch=False),
 )
-NEVER_THERE = {"raftify": "it is distributed only as source code, which is not built here"}
+NEVER_MEASURED = {"raftify": "it is distributed only as source code, which is not built here"}
 READS_IN_FLIGHT = 256
 
 
@@ -42,34 +53,44 @@ def plan(options: argparse.Namespace, value_bytes: int) -> Plan:
     proposals = [load(in_flight) for in_flight in options.in_flight]
     reads = [load(READS_IN_FLIGHT, "read")] if value_bytes == options.value_bytes[0] else []
     contenders = [OURS, *PEERS, *(from_command(text) for text in options.also)]
-    there = [one for one in contenders if not one.missing() and any(part in one.name for part in options.only)]
-    wanted = [(one, [*proposals, *reads] if "read" in one.kinds else proposals) for one in there]
-    return [(DISK, [load(1)]), *wanted]
+    selected = [
+        system
+        for system in contenders
+        if not system.missing_dependency() and any(part in system.name for part in options.only)
+    ]
+    planned = [(system, [*proposals, *reads] if "read" in system.kinds else proposals) for system in selected]
+    return [(DISK, [load(1)]), *planned]
 
 
 async def main(options: argparse.Namespace) -> None:
-    left_out = {one.name: why for one in PEERS if (why := one.missing())} | NEVER_THERE
-    for name, why in left_out.items():
-        print(f"{name} is left out: {why}", file=sys.stderr)
-    about = machine()
+    left_out = {system.name: reason for system in PEERS if (reason := system.missing_dependency())} | NEVER_MEASURED
+    for name, reason in left_out.items():
+        print(f"{name} is left out: {reason}", file=sys.stderr)
+    machine = machine_info()
     plans = [plan(options, value_bytes) for value_bytes in options.value_bytes]
-    cells = await in_turns(plans, options.rounds, options.dir)
-    middle = medians(cells)
-    means = "".join(f"- {one.name}: an answer means {one.answer_means}.\n" for one, _ in plans[0])
-    missing = "".join(f"- {name} is left out: {why}.\n" for name, why in left_out.items())
-    text = f"{load_tables(middle, OURS.name)}\n{means}{missing}"
+    cells = await run_rounds(plans, options.rounds, options.dir)
+    median_cells = medians(cells)
+    guarantees = "".join(f"- {system.name}: an answer means {system.guarantee}.\n" for system, _ in plans[0])
+    missing = "".join(f"- {name} is left out: {reason}.\n" for name, reason in left_out.items())
+    text = f"{load_tables(median_cells, OURS.name)}\n{guarantees}{missing}"
     print(text)
     given_options = {key: getattr(options, key) for key in ("rounds", "seconds", "in_flight", "value_bytes")}
-    result = {"machine": about, "options": given_options, "left_out": left_out, "medians": middle, "rounds": cells}
+    result = {
+        "machine": machine,
+        "options": given_options,
+        "left_out": left_out,
+        "medians": median_cells,
+        "rounds": cells,
+    }
     path = write_json(NAME, result, options.out)
-    drawing = path.with_suffix(".svg")
-    cells_drawn = [dataclasses.asdict(cell) for cell in middle]
-    drawing.write_text(chart.side_by_side(cells_drawn, chart.failover(RESULTS)))
-    print(f"written: {path}, {drawing}", file=sys.stderr)
+    svg = path.with_suffix(".svg")
+    cells_drawn = [dataclasses.asdict(cell) for cell in median_cells]
+    svg.write_text(chart.side_by_side(cells_drawn, chart.read_pauses(RESULTS)))
+    print(f"written: {path}, {svg}", file=sys.stderr)
     if options.publish:
-        publish(NAME, f"{described(about, options.rounds, options.seconds)}\n\n{comparison(middle)}", PAGE)
-        shutil.copy(drawing, PAGE.with_name(drawing.name))
-        publish(NAME, f"![Proposals a second and failover, side by side](docs/{drawing.name})\n", README)
+        publish(NAME, f"{describe_run(machine, options.rounds, options.seconds)}\n\n{comparison(median_cells)}", PAGE)
+        shutil.copy(svg, PAGE.with_name(svg.name))
+        publish(NAME, f"![Proposals a second and failover, side by side](docs/{svg.name})\n", README)
 
 
 if __name__ == "__main__":

@@ -3,7 +3,7 @@
     .venv/bin/python benches/threads.py --rounds 20 --seconds 0.5
 
 The three nodes are separate processes with their logs on the disk. With `--memory` the logs are in memory, so that the
-cost of changing threads dominates. "run_coroutine_threadsafe" is the standard library's function for the same purpose.
+cost of switching threads dominates. "run_coroutine_threadsafe" is the standard library's function for the same purpose.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ import aioraft
 import aioraft.sync
 from report import table
 
-AT_ONCE = (1, 16)
+IN_FLIGHT = (1, 16)
 Propose = Callable[[bytes], object]
 
 
-class Counting(aioraft.StateMachine[int]):
+class Counter(aioraft.StateMachine[int]):
     """Counts entries."""
 
     total = 0
@@ -60,42 +60,42 @@ def cluster(folder: pathlib.Path | None) -> Iterator[list[str]]:
 
 
 def serve(number: int, settings: str) -> None:
-    given = json.loads(settings)
-    members = {int(key): address for key, address in given["members"].items()}
-    with aioraft.sync.Node(id=number, members=members, data_dir=given["data_dir"], state_machine=Counting()):
+    parsed = json.loads(settings)
+    members = {int(key): address for key, address in parsed["members"].items()}
+    with aioraft.sync.Node(id=number, members=members, data_dir=parsed["data_dir"], state_machine=Counter()):
         sys.stdin.read()
 
 
-def by_tasks(
-    loop: asyncio.AbstractEventLoop, client: aioraft.Client, at_once: int, seconds: float
+def measure_tasks(
+    loop: asyncio.AbstractEventLoop, client: aioraft.Client, in_flight: int, seconds: float
 ) -> tuple[float, list[float]]:
     """Return the calls per second, and their latencies in seconds."""
     latencies_s: list[float] = []
     begin = time.perf_counter()
 
-    async def use() -> None:
+    async def call_repeatedly() -> None:
         while (start := time.perf_counter()) < begin + seconds:
             await client.propose(b"1")
             latencies_s.append(time.perf_counter() - start)
 
-    async def all_of_them() -> None:
-        await asyncio.gather(*(use() for _ in range(at_once)))
+    async def run_tasks() -> None:
+        await asyncio.gather(*(call_repeatedly() for _ in range(in_flight)))
 
-    loop.run_until_complete(all_of_them())
+    loop.run_until_complete(run_tasks())
     return len(latencies_s) / (time.perf_counter() - begin), latencies_s
 
 
-def by_threads(propose: Propose, at_once: int, seconds: float) -> tuple[float, list[float]]:
-    """The same as `by_tasks`, with threads."""
+def measure_threads(propose: Propose, in_flight: int, seconds: float) -> tuple[float, list[float]]:
+    """The same as `measure_tasks`, with threads."""
     latencies_s: list[float] = []
     begin = time.perf_counter()
 
-    def use() -> None:
+    def call_repeatedly() -> None:
         while (start := time.perf_counter()) < begin + seconds:
             propose(b"1")
             latencies_s.append(time.perf_counter() - start)
 
-    threads = [threading.Thread(target=use) for _ in range(at_once)]
+    threads = [threading.Thread(target=call_repeatedly) for _ in range(in_flight)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -104,51 +104,55 @@ def by_threads(propose: Propose, at_once: int, seconds: float) -> tuple[float, l
 
 
 @contextlib.contextmanager
-def standard(addresses: list[str]) -> Iterator[Propose]:
+def threadsafe_propose(addresses: list[str]) -> Iterator[Propose]:
     """Pass calls to a loop's thread with `run_coroutine_threadsafe`."""
     loop, client = asyncio.new_event_loop(), aioraft.connect(addresses)
-    running = threading.Thread(target=loop.run_forever)
-    running.start()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
     asyncio.run_coroutine_threadsafe(client.start(), loop).result()
     try:
         yield lambda data: asyncio.run_coroutine_threadsafe(client.propose(data), loop).result()
     finally:
         asyncio.run_coroutine_threadsafe(client.aclose(), loop).result()
         loop.call_soon_threadsafe(loop.stop)
-        running.join()
+        thread.join()
         loop.close()
 
 
 def measure(addresses: list[str], rounds: int, seconds: float) -> None:
     with (
-        aioraft.sync.connect(addresses, timeout=60) as ours,
-        standard(addresses) as theirs,
+        aioraft.sync.connect(addresses, timeout=60) as sync_client,
+        threadsafe_propose(addresses) as propose,
         contextlib.closing(asyncio.new_event_loop()) as loop,
     ):
         client = aioraft.connect(addresses)
         loop.run_until_complete(client.start())
-        ways = {
-            "tasks, asynchronous": functools.partial(by_tasks, loop, client),
-            "threads, aioraft.sync": functools.partial(by_threads, ours.propose),
-            "threads, run_coroutine_threadsafe": functools.partial(by_threads, theirs),
+        variants = {
+            "tasks, asynchronous": functools.partial(measure_tasks, loop, client),
+            "threads, aioraft.sync": functools.partial(measure_threads, sync_client.propose),
+            "threads, run_coroutine_threadsafe": functools.partial(measure_threads, propose),
         }
-        found = {(at_once, name): [way(at_once, seconds)] for at_once in AT_ONCE for name, way in ways.items()}
+        results = {
+            (in_flight, name): [variant(in_flight, seconds)]
+            for in_flight in IN_FLIGHT
+            for name, variant in variants.items()
+        }
         for turn in range(1, rounds):
-            for at_once, name in list(found)[:: 1 if turn % 2 else -1]:
-                found[at_once, name].append(ways[name](at_once, seconds))
+            for in_flight, name in list(results)[:: 1 if turn % 2 else -1]:
+                results[in_flight, name].append(variants[name](in_flight, seconds))
         loop.run_until_complete(client.aclose())
     rows = []
-    for at_once, name in found:
+    for in_flight, name in results:
         # Means over the whole run: on a busy machine, medians of short turns are unreliable.
-        (rate, p50_ms), (other_rate, other_p50_ms) = (
+        (rate, p50_ms), (base_rate, base_p50_ms) = (
             (
                 statistics.mean(rate for rate, _ in turns),
                 statistics.median(s for _, all_s in turns for s in all_s) * 1e3,
             )
-            for turns in (found[at_once, name], found[at_once, next(iter(ways))])
+            for turns in (results[in_flight, name], results[in_flight, next(iter(variants))])
         )
-        ratios = f"{rate / other_rate:.2f}x", f"{p50_ms / other_p50_ms:.2f}x"
-        rows.append((at_once, name, rate, p50_ms, *ratios))
+        ratios = f"{rate / base_rate:.2f}x", f"{p50_ms / base_p50_ms:.2f}x"
+        rows.append((in_flight, name, rate, p50_ms, *ratios))
     print(table(("at once", "", "calls/s", "p50 ms", "rate", "latency"), rows))
 
 

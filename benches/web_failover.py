@@ -3,10 +3,11 @@
     python benches/web_failover.py --kills 20
 
 Three processes on one machine each serve HTTP with a node of aioraft in it, with default settings (`web_node.py`).
-Writes and linearizable reads arrive at a steady rate, whether or not earlier ones are answered. Kills take turns:
+Writes and linearizable reads arrive at a steady rate, whether or not earlier ones are answered.
+Kills alternate between two ways to route the requests:
 
 - `survivors`: the requests go to the two processes that are not killed;
-- `balanced`: they go to all three, and to the next one if a connection is refused or breaks, as load balancers do it.
+- `balanced`: they go to all three, and to the next one if a connection is refused or breaks, as load balancers do.
   The writes have an `Idempotency-Key`.
 
 At the end, each write that was answered must have taken effect once.
@@ -30,8 +31,8 @@ import aiohttp
 
 from child import Child, agreed_leader
 from contenders import HERE, reserved_addresses
-from load import longest_turn_ms, percentile_ms
-from report import RESULTS, machine, table, write_json
+from load import longest_stall_ms, percentile_ms
+from report import RESULTS, machine_info, table, write_json
 
 WAYS = ("survivors", "balanced")
 BEFORE_S, AFTER_S = 1.0, 2.0
@@ -50,7 +51,7 @@ class Request:
     sent_to: Sequence[int]
     """The processes that were tried."""
     failed: str | None
-    """The status or the error, unless it was answered with 200."""
+    """The HTTP status or the error; None if the status was 200."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -60,9 +61,9 @@ class Kill:
     way: str
     requests: Sequence[Request]
     stood_ms: float
-    """The longest time for which an event loop ran no other task, in a remaining process or in this one."""
+    """The longest stall of an event loop, in a surviving process or in this one."""
     worked_ms: float
-    """The longest CPU time that one of them used without a pause."""
+    """The longest CPU time that one of these event loops used without a pause."""
 
     @property
     def failed(self) -> list[Request]:
@@ -86,12 +87,12 @@ class Service:
         self._written: list[str] = []
         """The names of the writes that were answered."""
         self._names = map("request-{}".format, itertools.count())
-        stack.push_async_callback(self._end)
+        stack.push_async_callback(self._kill_all)
 
     async def _start(self, number: int) -> None:
-        given = (str(number), json.dumps(self._members), json.dumps(self._urls), str(self._folder / str(number)))
+        arguments = (str(number), json.dumps(self._members), json.dumps(self._urls), str(self._folder / str(number)))
         log = self._folder / f"{number}.log"
-        process = self._processes[number] = Child(sys.executable, str(HERE / "web_node.py"), *given, log=log)
+        process = self._processes[number] = Child(sys.executable, str(HERE / "web_node.py"), *arguments, log=log)
         await process.__aenter__()
         await process.expect("ready")
 
@@ -99,20 +100,20 @@ class Service:
         """Start the processes that do not run, and kill the leader while requests arrive."""
         await asyncio.gather(*(self._start(number) for number in self._members if number not in self._processes))
         leader = await agreed_leader(self._processes.values())
-        left = [number for number in self._processes if number != leader]
+        survivors = [number for number in self._processes if number != leader]
         killed_at = time.monotonic() + BEFORE_S
         until = killed_at + AFTER_S
-        for number in left:
+        for number in survivors:
             self._processes[number].send(until=until)
-        own_turn = asyncio.create_task(longest_turn_ms(until))
-        targets = left if way == "survivors" else list(self._members)
+        own_stall = asyncio.create_task(longest_stall_ms(until))
+        targets = survivors if way == "survivors" else list(self._members)
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(ANSWER_TIMEOUT_S)) as session:
-            calling = asyncio.create_task(self._call(session, targets, per_second, killed_at, until))
+            calling = asyncio.create_task(self._send_requests(session, targets, per_second, killed_at, until))
             await asyncio.sleep(killed_at - time.monotonic())
             await self._processes.pop(leader).kill()
             requests = await calling
-        turns_ms = [await own_turn, *[await self._processes[number].expect("turn") for number in left]]
-        stood_ms, worked_ms = map(max, zip(*turns_ms, strict=True))
+        stalls_ms = [await own_stall, *[await self._processes[number].expect("turn") for number in survivors]]
+        stood_ms, worked_ms = map(max, zip(*stalls_ms, strict=True))
         self._written += [request.name for request in requests if request.is_write and not request.failed]
         return Kill(way, requests, stood_ms, worked_ms)
 
@@ -125,14 +126,14 @@ class Service:
         if wrong:
             raise SystemExit(f"answered writes that have not taken effect once: {wrong}")
 
-    async def _call(
+    async def _send_requests(
         self, session: aiohttp.ClientSession, targets: Sequence[int], per_second: float, killed_at: float, until: float
     ) -> list[Request]:
         """Send requests until `until`, and return them when all are answered."""
         sending: list[asyncio.Task[Request]] = []
-        begun = time.monotonic()
+        start = time.monotonic()
         for number in itertools.count():
-            due = begun + number / per_second
+            due = start + number / per_second
             if due >= until:
                 return await asyncio.gather(*sending)
             await asyncio.sleep(due - time.monotonic())
@@ -163,7 +164,7 @@ class Service:
                     break
         return Request(name, is_write, sent_at - killed_at, time.monotonic() - sent_at, sent_to, failed)
 
-    async def _end(self) -> None:
+    async def _kill_all(self) -> None:
         for process in self._processes.values():
             await process.kill()
 
@@ -190,19 +191,19 @@ def describe(kill: Kill) -> str:
 
 
 async def main(options: argparse.Namespace) -> None:
-    about = machine()
+    machine = machine_info()
     with tempfile.TemporaryDirectory(dir=options.dir, prefix=".bench-") as folder:
         ways = list(itertools.islice(itertools.cycle(WAYS), options.kills * len(WAYS)))
         kills = await kill_leaders(pathlib.Path(folder), ways, options.per_second)
     rows = []
     for way in WAYS:
-        of = [kill for kill in kills if kill.way == way]
-        longest_s = [kill.longest.took_s for kill in of]
-        failed, sent = sum(len(kill.failed) for kill in of), sum(len(kill.requests) for kill in of)
-        rows.append((way, len(of), sent, failed, percentile_ms(longest_s, 0.5), max(longest_s) * 1000))
+        matching = [kill for kill in kills if kill.way == way]
+        longest_s = [kill.longest.took_s for kill in matching]
+        failed, sent = sum(len(kill.failed) for kill in matching), sum(len(kill.requests) for kill in matching)
+        rows.append((way, len(matching), sent, failed, percentile_ms(longest_s, 0.5), max(longest_s) * 1000))
     titles = ("requests to", "kills", "requests", "failed", "longest of a kill, median ms", "longest ms")
     print(table(titles, rows))
-    print(f"written: {write_json('web-failover', {'machine': about, 'kills': kills}, options.out)}", file=sys.stderr)
+    print(f"written: {write_json('web-failover', {'machine': machine, 'kills': kills}, options.out)}", file=sys.stderr)
 
 
 if __name__ == "__main__":

@@ -2,8 +2,8 @@
 
     python web_node.py NUMBER MEMBERS URLS DATA_DIR
 
-It writes the messages `leader` and `ready`, like `bench_node.py`. It answers `{"until": monotonic}` on standard input
-at that time, with the result of `longest_turn_ms` as `{"turn": [...]}`.
+It writes the messages `leader` and `ready`, like `bench_node.py`. When it reads `{"until": monotonic}` from standard
+input, it measures its event loop until that time, and writes the result of `longest_stall_ms` as `{"turn": [...]}`.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from aiohttp import web
 import aioraft
 import aioraft.aiohttp
 from aioraft.aiohttp import linearizable
-from load import commands, longest_turn_ms, send
+from load import commands, longest_stall_ms, send
 
 
 class Effects(aioraft.StateMachine[int]):
     """Counts how often each request has taken effect."""
 
     def __init__(self) -> None:
-        self.of: collections.Counter[str] = collections.Counter()
+        self.counts: collections.Counter[str] = collections.Counter()
 
     def apply(self, entry: aioraft.Entry) -> int:
         name = bytes(entry.data).decode()
-        self.of[name] += 1
-        return self.of[name]
+        self.counts[name] += 1
+        return self.counts[name]
 
 
 def application(node: aioraft.Node[int], effects: Effects) -> web.Application:
@@ -48,12 +48,12 @@ def application(node: aioraft.Node[int], effects: Effects) -> web.Application:
     @routes.get("/")
     @linearizable
     async def read(_: web.Request) -> web.Response:
-        return web.json_response(len(effects.of))
+        return web.json_response(len(effects.counts))
 
     @routes.get("/effects")
     @linearizable
     async def show(_: web.Request) -> web.Response:
-        return web.json_response(effects.of)
+        return web.json_response(effects.counts)
 
     app = web.Application()
     app.add_routes(routes)
@@ -73,15 +73,17 @@ async def main(number: int, members: dict[int, str], urls: dict[int, str], data_
         await node.ready()
         send({"ready": True})
         async for command in commands():
-            send({"turn": await longest_turn_ms(command["until"])})
+            send({"turn": await longest_stall_ms(command["until"])})
 
 
 async def report_leader(node: aioraft.Node[int]) -> None:
-    async for newest in node.leadership():
-        send({"leader": newest.leader, "term": newest.term})
+    async for leadership in node.leadership():
+        send({"leader": leadership.leader, "term": leadership.term})
 
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
-    members, urls = ({int(member): where for member, where in json.loads(given).items()} for given in sys.argv[2:4])
+    members, urls = (
+        {int(member): address for member, address in json.loads(argument).items()} for argument in sys.argv[2:4]
+    )
     asyncio.run(main(int(sys.argv[1]), members, urls, sys.argv[4]))

@@ -143,11 +143,11 @@ async fn drain(application: Rc<Application>, wake: Arc<Notify>) {
                     port.completions.mark_applied(bytes);
                     port.inbox.wake_driver();
                 }
-                Completion::Leadership(now) => {
-                    if leader.is_none() && now.leader.is_some() {
+                Completion::Leadership(leadership) => {
+                    if leader.is_none() && leadership.leader.is_some() {
                         println!(r#"{{"ready": true}}"#);
                     }
-                    leader = now.leader;
+                    leader = leadership.leader;
                     println!(r#"{{"leader": {}}}"#, leader.map_or("null".into(), |id| id.to_string()));
                 }
                 Completion::Ended(_, CallEnd::Failed(failure)) => panic!("a proposal failed: {failure:?}"),
@@ -165,8 +165,8 @@ async fn load(application: &Rc<Application>, command: &str) {
     let begin = Instant::now() + Duration::from_secs_f64(number("warm_up_s"));
     let end = begin + Duration::from_secs_f64(seconds);
     let bytes = number("value_bytes") as usize;
-    let different = VALUES.min((32 << 20) / bytes);
-    let values = Rc::new((0..different).map(|_| random(bytes)).collect::<Vec<_>>());
+    let value_count = VALUES.min((32 << 20) / bytes);
+    let values = Rc::new((0..value_count).map(|_| random(bytes)).collect::<Vec<_>>());
     let (calls, latencies) = (Rc::new(Cell::new(0_usize)), Rc::new(RefCell::new(Vec::new())));
     application.waiting.borrow_mut().resize_with(clients, || None);
     let tasks = (0..clients).map(|client| {
@@ -192,12 +192,12 @@ async fn load(application: &Rc<Application>, command: &str) {
     }
     let mut latencies = latencies.take();
     latencies.sort_by(f64::total_cmp);
-    let part = |part: f64| latencies.get((latencies.len() as f64 * part) as usize).copied().unwrap_or_default();
+    let quantile = |q: f64| latencies.get((latencies.len() as f64 * q) as usize).copied().unwrap_or_default();
     println!(
         r#"{{"found": {{"rate": {}, "p50_ms": {}, "p99_ms": {}, "calls": {}}}}}"#,
         latencies.len() as f64 / seconds,
-        part(0.5),
-        part(0.99),
+        quantile(0.5),
+        quantile(0.99),
         calls.get()
     );
 }

@@ -1,7 +1,7 @@
-"""How `make docs` makes pages of README.md, CONTRIBUTING.md and docs/: with Sphinx, from the repository's root.
+"""Sphinx settings for `make docs`, which builds README.md, CONTRIBUTING.md and docs/ from the repository's root.
 
-The Markdown is also read in the repository, so it contains nothing that only Sphinx understands. The site map is a
-file of its own, and only docs/reference has directives, which insert docstrings.
+The Markdown is also read in the repository, so it contains nothing that only Sphinx understands. The table of contents
+is `site_map` below, and only docs/reference has directives, which insert docstrings.
 """
 
 from __future__ import annotations
@@ -80,11 +80,11 @@ site_map = {
     "The project": ["CONTRIBUTING", "docs/releasing", "CHANGELOG", "SECURITY"],
 }
 
-# Indented blocks and fences without a language are what a terminal shows.
+# Indented blocks and fences without a language are terminal output.
 highlight_language = "text"
 myst_heading_anchors = 3
 default_role = "py:obj"
-# `Node` and the like have a twin in aioraft.sync. Where other modules name one, Sphinx takes the first, which is meant.
+# Names such as `Node` also exist in aioraft.sync. For an ambiguous name Sphinx takes the first match, which is correct.
 suppress_warnings = ["ref.python"]
 autoclass_content = "both"
 autodoc_default_options = {"members": True, "show-inheritance": True}

@@ -17,7 +17,7 @@ from aioraft.objects import Local, Waiters
 
 MEMBERS = {1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"}
 ROOMS_MAX = 100  # each room costs every node some work, even without messages
-MESSAGES_MAX = 1000  # of a room: older ones are removed
+MESSAGES_MAX = 1000  # for each room; older messages are removed
 PAGE = """<!doctype html>
 <html lang="en">
 <meta charset="utf-8">

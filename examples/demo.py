@@ -1,7 +1,7 @@
 """Counts words in three processes, and kills one of them half-way: no word is lost. `make demo` runs it.
 
 Every line of the input becomes a command. This program distributes the lines to three processes (`demo_node.py`), each
-of which keeps many in flight. Half-way it kills the leader with SIGKILL, and starts it again once the others continue.
+of which keeps many in flight. Half-way it kills the leader with SIGKILL, and starts it again after the failover.
 At the end all three replicas must have counted the words of the input. Otherwise the exit status is 1.
 """
 
@@ -34,7 +34,7 @@ STALL_S = 60.0
 REFRESH_S = 0.1
 
 
-class Failed(Exception):
+class DemoError(Exception):
     """The demo cannot continue, or its replicas do not agree."""
 
 
@@ -70,7 +70,7 @@ class Process:
             )
 
     async def messages(self) -> Any:
-        """Iterate over the process's messages until it is killed. Raises `Failed` if it ends by itself."""
+        """Iterate over the process's messages until it is killed. Raises `DemoError` if it ends by itself."""
         running = self._process
         assert running is not None
         assert running.stdout is not None
@@ -78,9 +78,9 @@ class Process:
             with contextlib.suppress(json.JSONDecodeError):  # a killed process may leave half a line
                 yield json.loads(line)
         if running is not self._killed:
-            raise Failed(f"node {self.number} ended by itself; its log is {self.log}")
+            raise DemoError(f"node {self.number} ended by itself; its log is {self.log}")
 
-    def say(self, message: dict[str, Any]) -> None:
+    def send(self, message: dict[str, Any]) -> None:
         assert self._process is not None
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps(message).encode() + b"\n")
@@ -97,7 +97,7 @@ class Process:
         self.status = {}
 
     async def stop(self) -> None:
-        """Close its input, so that it ends. Kill it if that takes more than ten seconds."""
+        """Close the process's input, so that it ends. Kill it if that takes more than ten seconds."""
         if self._process is None or self._process.returncode is not None:
             return
         assert self._process.stdin is not None
@@ -137,49 +137,49 @@ class Demo:
         """Run until all lines are finished and all replicas have reported their states."""
         async with asyncio.TaskGroup() as tasks:
             listening = [tasks.create_task(self._listen(process)) for process in self._processes]
-            await self._until(lambda: all(process.ready for process in self._processes))
-            await self._until(self._half_way)
+            await self._run_until(lambda: all(process.ready for process in self._processes))
+            await self._run_until(self._is_half_way)
             restarted = await self._kill_the_leader()
-            await self._until(self._failed_over)
+            await self._run_until(self._has_failed_over)
             await restarted.start()
             restarted.note = "starting again"
             listening.append(tasks.create_task(self._listen(restarted)))
-            await self._until(lambda: len(self._done) == len(self._lines))
-            await self._until(lambda: all(process.ready for process in self._processes))
+            await self._run_until(lambda: len(self._done) == len(self._lines))
+            await self._run_until(lambda: all(process.ready for process in self._processes))
             for process in self._processes:
                 path = None if self._out is None else str(self._out / f"replica-{process.number}.json")
-                process.say({"finish": path})
-            await self._until(lambda: all(process.finished for process in self._processes))
+                process.send({"finish": path})
+            await self._run_until(lambda: all(process.finished for process in self._processes))
             for task in listening:
                 task.cancel()
 
-    async def _until(self, condition: Any) -> None:
-        """Distribute lines until `condition` holds. Raises `Failed` if no line is finished for `STALL_S`."""
+    async def _run_until(self, condition: Any) -> None:
+        """Distribute lines until `condition` holds. Raises `DemoError` if no line is finished for `STALL_S`."""
         progress, since = -1, time.monotonic()
         while not condition():
             if len(self._done) != progress:
                 progress, since = len(self._done), time.monotonic()
             if time.monotonic() - since > STALL_S:
-                raise Failed(
+                raise DemoError(
                     f"no line was finished for {STALL_S:.0f} s; the nodes' logs are in {self._processes[0].log.parent}"
                 )
-            self._deal()
+            self._distribute()
             self._changed.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(1):  # before Python 3.12, wait_for may swallow a Ctrl-C
                     await self._changed.wait()
 
-    def _deal(self) -> None:
+    def _distribute(self) -> None:
         """Give each process up to `WINDOW` lines. A tenth of all lines is held back until the leader is killed."""
         held_back = max(1, len(self._lines) // 10) if self._killed is None else 0
         for process in self._processes:
             batch: list[tuple[int, str, bool]] = []
             while process.ready and len(process.in_flight) < WINDOW and len(self._queue) > held_back:
-                number, text, again = self._queue.popleft()
+                number, text, is_retry = self._queue.popleft()
                 process.in_flight[number] = text
-                batch.append((number, text, again))
+                batch.append((number, text, is_retry))
             if batch:
-                process.say({"lines": batch})
+                process.send({"lines": batch})
 
     async def _listen(self, process: Process) -> None:
         async for message in process.messages():
@@ -194,7 +194,7 @@ class Demo:
             process.finished = message.get("finished", process.finished)
             self._changed.set()
 
-    def _half_way(self) -> bool:
+    def _is_half_way(self) -> bool:
         return len(self._done) >= len(self._lines) // 2 and self._leader() is not None
 
     def _leader(self) -> Process | None:
@@ -212,7 +212,7 @@ class Demo:
         leader.in_flight.clear()
         return leader
 
-    def _failed_over(self) -> bool:
+    def _has_failed_over(self) -> bool:
         times = [
             at
             for process in self._processes
@@ -223,16 +223,18 @@ class Demo:
             self.failover_ms = (min(times) - self._killed_at) * 1000
         return bool(times)
 
-    def verdict(self) -> str:
-        """Compare the replicas. Return the last lines of the output, or raise `Failed`."""
+    def compare_replicas(self) -> str:
+        """Compare the replicas. Return the last lines of the output, or raise `DemoError`."""
         words = collections.Counter(word for line in self._lines for word in line.split())
         expected = digest(describe(len(self._lines), words))
         found = [process.finished["digest"] for process in self._processes if process.finished]
         if found != [expected] * len(self._processes):
-            raise Failed(f"the replicas counted the wrong words: expected {expected}, found {', '.join(found)}")
-        status = [process.finished["status"] for process in self._processes if process.finished]
-        proposed_again = sum(one["reproposals"] for one in status) + sum(p.reproposals_before for p in self._processes)
-        skipped = max(one["duplicates_skipped"] for one in status)
+            raise DemoError(f"the replicas counted the wrong words: expected {expected}, found {', '.join(found)}")
+        statuses = [process.finished["status"] for process in self._processes if process.finished]
+        proposed_again = sum(status["reproposals"] for status in statuses) + sum(
+            p.reproposals_before for p in self._processes
+        )
+        skipped = max(status["duplicates_skipped"] for status in statuses)
         killed = f"Process {self._killed.number} was killed half-way. " if self._killed else ""
         return (
             f"{killed}All processes have counted the same {words.total():,} words.\n"
@@ -250,8 +252,8 @@ class Table:
         self._processes = processes
         self._in_place = sys.stdout.isatty()
         self._interval_s = REFRESH_S if self._in_place else 1.0
-        self._drawn = 0
-        self._before = [0] * len(processes)
+        self._rows_drawn = 0
+        self._totals_before = [0] * len(processes)
         self._rates = [0.0] * len(processes)
         self._drawn_at = time.monotonic()
 
@@ -269,8 +271,10 @@ class Table:
         elapsed = now - self._drawn_at
         if elapsed >= self._interval_s / 2:  # the last table can follow at once, and then keeps the rates
             totals = [process.done_total for process in self._processes]
-            self._rates = [(total - before) / elapsed for total, before in zip(totals, self._before, strict=True)]
-            self._before, self._drawn_at = totals, now
+            self._rates = [
+                (total - before) / elapsed for total, before in zip(totals, self._totals_before, strict=True)
+            ]
+            self._totals_before, self._drawn_at = totals, now
         rows = [self.HEAD]
         for process, rate in zip(self._processes, self._rates, strict=True):
             status = process.status
@@ -279,11 +283,11 @@ class Table:
                 f"{status.get('commit', '-'):>9}{status.get('python_applied', '-'):>9}{rate:>13,.0f}  {process.note}"
             )
         rows.append(progress)
-        if self._in_place and self._drawn:
-            sys.stdout.write(f"\x1b[{self._drawn}A")
+        if self._in_place and self._rows_drawn:
+            sys.stdout.write(f"\x1b[{self._rows_drawn}A")
         sys.stdout.write("".join(f"{row}\x1b[K\n" if self._in_place else f"{row}\n" for row in rows))
         sys.stdout.flush()
-        self._drawn = len(rows)
+        self._rows_drawn = len(rows)
 
 
 @contextlib.contextmanager
@@ -311,24 +315,24 @@ def read_lines(source: str | None) -> list[str]:
     try:
         raw = sys.stdin.buffer.read() if source == "-" else pathlib.Path(source).read_bytes()
     except OSError as error:
-        raise Failed(f"--input {source} cannot be read ({error.strerror}): give a text file, or -") from error
+        raise DemoError(f"--input {source} cannot be read ({error.strerror}): give a text file, or -") from error
     lines = raw.decode("utf-8", "replace").splitlines()
     if not lines:
-        raise Failed("the input has no lines, so there is nothing to agree on: give a text with at least one")
+        raise DemoError("the input has no lines, so there is nothing to agree on: give a text with at least one")
     for number, line in enumerate(lines, start=1):
         if len(line.encode()) > LINE_BYTES_MAX:
-            raise Failed(
+            raise DemoError(
                 f"line {number} of the input is longer than {LINE_BYTES_MAX} bytes: give a text with shorter lines"
             )
     return lines
 
 
-async def play(lines: list[str], folder: pathlib.Path, out: pathlib.Path | None) -> str:
+async def run_demo(lines: list[str], folder: pathlib.Path, out: pathlib.Path | None) -> str:
     """Run the demo in `folder`; return the last lines of its output."""
     with reserved_addresses(3) as members:
         processes = [Process(number, members, folder) for number in members]
         demo = Demo(lines, processes, out)
-        showing = asyncio.create_task(Table(processes).refresh(demo))
+        refreshing = asyncio.create_task(Table(processes).refresh(demo))
         try:
             for process in processes:
                 await process.start()
@@ -336,14 +340,14 @@ async def play(lines: list[str], folder: pathlib.Path, out: pathlib.Path | None)
         except ExceptionGroup as group:
             raise group.exceptions[0] from None
         finally:
-            showing.cancel()
-            stopping = asyncio.gather(showing, *(process.stop() for process in processes), return_exceptions=True)
+            refreshing.cancel()
+            stopping = asyncio.gather(refreshing, *(process.stop() for process in processes), return_exceptions=True)
             try:
                 await asyncio.shield(stopping)
             except asyncio.CancelledError:  # Ctrl-C, while the processes end
                 await stopping
                 raise
-        return demo.verdict()
+        return demo.compare_replicas()
 
 
 def main() -> int:
@@ -351,22 +355,22 @@ def main() -> int:
     parser.add_argument("--input", metavar="FILE", help="each line becomes a command; - reads standard input")
     parser.add_argument("--out", metavar="DIR", type=pathlib.Path, help="write each replica's state into DIR")
     options = parser.parse_args()
-    # SIGTERM ends it like Ctrl-C, so the replicas end, too.
+    # SIGTERM ends the demo like Ctrl-C, so the replicas end, too.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     try:
         lines = read_lines(options.input)
         if options.out is not None:
             options.out.mkdir(parents=True, exist_ok=True)
         ROOT.mkdir(exist_ok=True)
-        folder = pathlib.Path(tempfile.mkdtemp(dir=ROOT))  # a failure leaves it, for its logs
+        folder = pathlib.Path(tempfile.mkdtemp(dir=ROOT))  # kept after a failure, for the nodes' logs
         try:
-            last = asyncio.run(play(lines, folder, options.out))
+            last = asyncio.run(run_demo(lines, folder, options.out))
         except KeyboardInterrupt:
             shutil.rmtree(folder)
             raise
         shutil.rmtree(folder)
         print(last)
-    except (Failed, OSError) as error:
+    except (DemoError, OSError) as error:
         print(f"failed: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:

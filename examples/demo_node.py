@@ -2,7 +2,7 @@
 
 `demo.py` starts three of these processes, and exchanges lines of JSON with each. It writes to their standard input:
 
-    {"lines": [[number, text, again], ...]}     propose these; `again`: a killed process may have proposed it, too
+    {"lines": [[number, text, is_retry], ...]}  propose these; `is_retry`: a killed process may have proposed it, too
     {"finish": "FILE" or null}                  apply everything committed, write the state to FILE, report its digest
 
 A process answers `{"ready": true}` once, `{"report": ...}` several times a second, and at the end `{"finished": ...}`.
@@ -28,12 +28,12 @@ REPORT_INTERVAL_S = 0.02
 
 
 class Tally(aioraft.StateMachine[int]):
-    """Counts words. A command is a JSON list [line number, text, again]; its result is the term of its log entry.
+    """Counts words. A command is a JSON list [line number, text, is_retry]; its result is the term of its log entry.
 
-    aioraft applies each proposal of a process exactly once, as long as the process lives. When it is killed, some of
-    its unanswered lines may be in the log. Another process proposes them again with `again` set, and of such a line
-    only the first copy counts. Other lines are *not* filtered here: if aioraft applied one twice, the count would be
-    wrong.
+    aioraft applies each proposal of a process exactly once, as long as the process lives. When a process is killed,
+    some of its unanswered lines may be in the log. Another process proposes them again with `is_retry` set, and only
+    the first copy of a retried line counts. Other lines are *not* filtered here: if aioraft applied one twice, the
+    count would be wrong.
     """
 
     def __init__(self) -> None:
@@ -42,12 +42,12 @@ class Tally(aioraft.StateMachine[int]):
         self._seen: dict[int, bool] = {}
 
     def apply(self, entry: aioraft.Entry) -> int:
-        number, text, again = json.loads(entry.data)
-        earlier_again = self._seen.get(number)
-        if earlier_again is None or not (again or earlier_again):
+        number, text, is_retry = json.loads(entry.data)
+        was_retried = self._seen.get(number)
+        if was_retried is None or not (is_retry or was_retried):
             self.lines += 1
             self.words.update(text.split())
-        self._seen[number] = bool(again or earlier_again)
+        self._seen[number] = bool(is_retry or was_retried)
         return entry.term
 
 
@@ -57,7 +57,7 @@ def describe(lines: int, words: collections.Counter[str]) -> str:
 
 
 def digest(state: str) -> str:
-    """Return the hash of such a text in 16 hexadecimal digits."""
+    """Return the hash of a text from `describe`, in 16 hexadecimal digits."""
     return hashlib.blake2b(state.encode(), digest_size=8).hexdigest()
 
 
@@ -78,11 +78,11 @@ class Replica:
             working = [tasks.create_task(self._propose()) for _ in range(IN_FLIGHT)]
             working.append(tasks.create_task(self._report()))
             async for message in messages:
-                order = json.loads(message)
-                for line in order.get("lines", ()):
+                request = json.loads(message)
+                for line in request.get("lines", ()):
                     self._waiting.put_nowait(line)
-                if "finish" in order:
-                    await self._finish(order["finish"])
+                if "finish" in request:
+                    await self._finish(request["finish"])
             for task in working:
                 task.cancel()
 
@@ -96,11 +96,11 @@ class Replica:
 
     async def _report(self) -> None:
         await self._node.ready()
-        say({"ready": True})
+        send({"ready": True})
         while True:
             done, self._done = self._done, []
             status = dataclasses.asdict(self._node.status())
-            say({"report": {"done": done, "newest_term": self._newest_term, "status": status}})
+            send({"report": {"done": done, "newest_term": self._newest_term, "status": status}})
             await asyncio.sleep(REPORT_INTERVAL_S)
 
     async def _finish(self, path: str | None) -> None:
@@ -109,10 +109,10 @@ class Replica:
         if path is not None:
             await asyncio.to_thread(pathlib.Path(path).write_text, state)
         status = dataclasses.asdict(self._node.status())
-        say({"finished": {"digest": digest(state), "status": status}})
+        send({"finished": {"digest": digest(state), "status": status}})
 
 
-def say(message: dict[str, Any]) -> None:
+def send(message: dict[str, Any]) -> None:
     """Send a message to `demo.py`."""
     print(json.dumps(message), flush=True)
 

@@ -67,14 +67,14 @@ def make_app(node: aioraft.Node[str | None], state: Dictionary) -> web.Applicati
         return web.json_response({"before": before})
 
     @web.middleware
-    async def explain(request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
             return await handler(request)
         except aioraft.RaftError as error:
             outcome = None if error.outcome is None else error.outcome.value
             return web.json_response({"error": str(error), "outcome": outcome}, status=503)
 
-    app = web.Application(middlewares=[explain])
+    app = web.Application(middlewares=[errors_as_json])
     app.add_routes(routes)
     aioraft.aiohttp.setup(app, node)
     return app

@@ -18,7 +18,7 @@ WORK_S = float(os.environ.get("WORK_S", "3"))
 
 
 class Results(aioraft.Replicated):
-    """A replicated object of our own, which records who has done which job."""
+    """A replicated object of our own, which records which worker has done which job."""
 
     done_by: Table[str, int]
 

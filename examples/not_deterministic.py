@@ -43,17 +43,17 @@ class Tokens(aioraft.StateMachine[int]):
         return random.getrandbits(64)
 
 
-def name(rng: random.Random) -> bytes:
+def random_name(rng: random.Random) -> bytes:
     return json.dumps(rng.choice(["Ada", "Barbara", "Grace", "Radia", "Sophie"])).encode()
 
 
 def test_raffle(raft_simulation: RaftSimulation) -> None:
-    raft_simulation(3, Raffle, command=name).run(seconds=60)
+    raft_simulation(3, Raffle, command=random_name).run(seconds=60)
 
 
 def test_leases(raft_simulation: RaftSimulation) -> None:
-    raft_simulation(3, Leases, command=name).run(seconds=60)
+    raft_simulation(3, Leases, command=random_name).run(seconds=60)
 
 
 def test_tokens(raft_simulation: RaftSimulation) -> None:
-    raft_simulation(3, Tokens, command=name).run(seconds=60)
+    raft_simulation(3, Tokens, command=random_name).run(seconds=60)

@@ -67,7 +67,7 @@ async def run(number: int, members: dict[int, str], counter: Counter) -> None:
 
 def main(counter: Counter) -> None:
     """Read the arguments: the id of this node, then the id and address of every node."""
-    members = {int(number): address for number, _, address in (it.partition("=") for it in sys.argv[2:])}
+    members = {int(number): address for number, _, address in (argument.partition("=") for argument in sys.argv[2:])}
     # SIGTERM ends it like Ctrl-C. Without a handler, process 1 of a container would ignore it.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     with contextlib.suppress(KeyboardInterrupt, asyncio.CancelledError):

@@ -54,10 +54,10 @@ class Log:
 
     async def append(self, data: bytes) -> int:
         """Append a command. Return its index in the log once it is committed."""
-        name = b"%d" % next(self.numbers)
-        self.node.propose(data, context=name)
+        context = b"%d" % next(self.numbers)
+        self.node.propose(data, context=context)
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self.waiting[name] = future
+        self.waiting[context] = future
         self.work()
         return await future
 

@@ -49,8 +49,8 @@ class SqliteStorage:
         self.db.execute("UPDATE hard_state SET state = ?", (hard_state.replace(commit=index).encode(),))
 
     def initial_state(self) -> tuple[raw.HardState, raw.ConfState]:
-        (kept,) = self.db.execute("SELECT state FROM hard_state").fetchone() or (b"",)
-        return raw.HardState.decode(kept), raw.ConfState(voters=MEMBERS)
+        (encoded,) = self.db.execute("SELECT state FROM hard_state").fetchone() or (b"",)
+        return raw.HardState.decode(encoded), raw.ConfState(voters=MEMBERS)
 
     def entries(self, low: int, high: int, max_size: int | None, context: raw.EntriesContext) -> list[raw.Entry]:
         rows = self.db.execute("SELECT entry FROM entries WHERE place >= ? AND place < ? ORDER BY place", (low, high))
@@ -80,7 +80,7 @@ class Node:
         self.raw = raw.RawNode(raw.Config(id=id, pre_vote=True, check_quorum=True, max_size_per_msg=2**16), storage)
         self.inbox: asyncio.Queue[raw.Message] = asyncio.Queue()
         self.applied: list[str] = []
-        self.news = asyncio.Event()
+        self.changed = asyncio.Event()
 
     async def run(self) -> None:
         next_tick = asyncio.get_running_loop().time()
@@ -108,7 +108,7 @@ class Node:
             self.send(light.messages)
             self.apply(light.committed_entries)
             self.raw.advance_apply()
-            self.news.set()
+            self.changed.set()
 
     def apply(self, entries: tuple[raw.Entry, ...]) -> None:
         self.applied += [entry.data.decode() for entry in entries if entry.data]
@@ -117,10 +117,10 @@ class Node:
         for message in messages:
             self.peers[message.to].inbox.put_nowait(message)
 
-    async def until(self, is_so: Callable[[Node], object]) -> None:
-        while not is_so(self):
-            self.news.clear()
-            await self.news.wait()
+    async def until(self, condition: Callable[[Node], object]) -> None:
+        while not condition(self):
+            self.changed.clear()
+            await self.changed.wait()
 
 
 async def main(folder: pathlib.Path) -> None:
@@ -143,6 +143,6 @@ async def main(folder: pathlib.Path) -> None:
 
 
 if __name__ == "__main__":
-    place = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else tempfile.mkdtemp())
-    place.mkdir(parents=True, exist_ok=True)
-    asyncio.run(main(place))
+    directory = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else tempfile.mkdtemp())
+    directory.mkdir(parents=True, exist_ok=True)
+    asyncio.run(main(directory))

@@ -37,7 +37,7 @@ async def app(
     scope: dict[str, Any], receive: Callable[[], Awaitable[Any]], send: Callable[[Any], Awaitable[None]]
 ) -> None:
     if scope["type"] == "lifespan":
-        await live(scope["state"], receive, send)
+        await lifespan(scope["state"], receive, send)
     elif scope["type"] == "http":
         hits: Counter = scope["state"]["hits"]
         total = await (hits.add() if scope["method"] == "POST" else hits.value())
@@ -46,7 +46,7 @@ async def app(
         await send({"type": "http.response.body", "body": body + b"\n"})
 
 
-async def live(
+async def lifespan(
     state: dict[str, Any], receive: Callable[[], Awaitable[Any]], send: Callable[[Any], Awaitable[None]]
 ) -> None:
     """Keep the worker connected to the cluster while it runs."""

@@ -16,7 +16,7 @@ use raft::eraftpb::{Entry, Message};
 use super::VALUE;
 
 const LEADER: usize = 0;
-const HAND_OUT_BYTES: usize = 1 << 20;
+const APPLY_BYTES_MAX: usize = 1 << 20;
 const TICKS_MAX: usize = 100;
 
 /// The cluster. Its first engine is the leader.
@@ -27,7 +27,7 @@ pub struct Engines {
     proposed: u64,
     /// Commands that the leader's application has applied.
     applied: u64,
-    leads: bool,
+    has_leader: bool,
 }
 
 impl Engines {
@@ -39,11 +39,11 @@ impl Engines {
             voters.iter().filter(|peer| *peer != id).for_each(|peer| engine.handle_connected(*peer));
         }
         let now = Now { boottime_ns: 1, wall_ns: 1 };
-        let mut this = Self { engines, network: VecDeque::new(), now, proposed: 0, applied: 0, leads: false };
+        let mut this = Self { engines, network: VecDeque::new(), now, proposed: 0, applied: 0, has_leader: false };
         for _ in 0..TICKS_MAX {
             this.engines[LEADER].handle_tick();
-            this.settle();
-            if this.leads {
+            this.run_until_idle();
+            if this.has_leader {
                 return this;
             }
         }
@@ -56,14 +56,14 @@ impl Engines {
             self.proposed += 1;
             self.engines[LEADER].handle_proposal(self.proposed, Command::new(&VALUE), u64::MAX);
         }
-        self.settle();
+        self.run_until_idle();
         assert_eq!(self.applied, self.proposed, "not everything was applied");
     }
 
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
-            for at in 0..self.engines.len() {
-                self.poll(at);
+            for position in 0..self.engines.len() {
+                self.poll(position);
             }
             if self.network.is_empty() {
                 return;
@@ -75,25 +75,27 @@ impl Engines {
         }
     }
 
-    fn poll(&mut self, at: usize) {
+    fn poll(&mut self, position: usize) {
         self.now.boottime_ns += 1;
         loop {
-            let engine = &mut self.engines[at];
+            let engine = &mut self.engines[position];
             let mut has_written = false;
             for effect in engine.poll(self.now).expect("an engine without a fault") {
                 match effect {
-                    Effect::Send(message) => self.network.push_back((at as NodeId + 1, message)),
+                    Effect::Send(message) => self.network.push_back((position as NodeId + 1, message)),
                     Effect::Persist(persist) => {
                         engine.handle_persisted(persist.number);
                         has_written = true;
                     }
-                    Effect::Leadership(now) if at == LEADER => self.leads = now.leading_from.is_some(),
+                    Effect::Leadership(leadership) if position == LEADER => {
+                        self.has_leader = leadership.leading_from.is_some();
+                    }
                     _ => {}
                 }
             }
-            while let Some(handed) = engine.next_application_step(HAND_OUT_BYTES).expect("a cached entry") {
-                let ApplicationStep::Apply(batch) = handed else { continue };
-                if at == LEADER {
+            while let Some(step) = engine.next_application_step(APPLY_BYTES_MAX).expect("a cached entry") {
+                let ApplicationStep::Apply(batch) = step else { continue };
+                if position == LEADER {
                     self.applied += batch.entries.iter().filter(|entry| entry.token.is_some()).count() as u64;
                 }
                 engine.handle_application_applied(batch.through);
@@ -127,9 +129,9 @@ fn engine(id: NodeId, voters: &[NodeId]) -> Engine {
     };
     let mut state = GroupState { truncated: BOOTSTRAP, last_index: BOOTSTRAP.0, ..Default::default() };
     (state.hard_state.term, state.hard_state.commit) = (BOOTSTRAP.1, BOOTSTRAP.0);
-    let opening = InitialState { group: FIRST_GROUP, state, snapshot: None, durable: None, is_new_cluster: true };
+    let initial_state = InitialState { group: FIRST_GROUP, state, snapshot: None, durable: None, is_new_cluster: true };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    Engine::new(&settings, opening, Arc::new(NoLog), &logger).expect("an engine starts on an empty log")
+    Engine::new(&settings, initial_state, Arc::new(NoLog), &logger).expect("an engine starts on an empty log")
 }
 
 struct NoLog;

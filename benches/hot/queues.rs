@@ -39,7 +39,7 @@ impl Queues {
     }
 
     /// Adds `count` proposals one by one, and reads them back as one batch of applied entries.
-    pub fn cross(&mut self, count: u64) -> u64 {
+    pub fn round_trip(&mut self, count: u64) -> u64 {
         for token in 0..count {
             self.inbox.propose(Proposal { token, command: Command::new(&VALUE), deadline_ns: None });
         }

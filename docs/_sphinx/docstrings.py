@@ -1,4 +1,4 @@
-"""Docstrings are Markdown, and autodoc takes reStructuredText: what differs in those that there are is translated."""
+"""Translates docstrings from Markdown to reStructuredText for autodoc. It supports only the syntax that they use."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ def setup(app: Sphinx) -> dict[str, bool]:
 
 
 def translate(_app: Sphinx, what: str, _name: str, _object: object, _options: object, lines: list[str]) -> None:
-    if what == "module":  # what follows describes its private modules
-        lines[:] = lines[: next((place for place, line in enumerate(lines) if line.startswith("Inside, ")), None)]
-    lines[:] = translated(lines)
+    if what == "module":  # drop the text from "Inside, " on, which describes private modules
+        lines[:] = lines[: next((position for position, line in enumerate(lines) if line.startswith("Inside, ")), None)]
+    lines[:] = to_rst(lines)
 
 
-def translated(lines: list[str]) -> Iterator[str]:
-    """Yield a docstring's lines; `names` in it lead to what they name, by Sphinx' default role."""
-    is_code, last = False, ""
+def to_rst(lines: list[str]) -> Iterator[str]:
+    """Yield a docstring's lines as reStructuredText. Sphinx's default role turns `names` into links."""
+    is_code, previous = False, ""
     for line in lines:
         if fence := FENCE.match(line):
             is_code = not is_code
@@ -37,16 +37,16 @@ def translated(lines: list[str]) -> Iterator[str]:
         elif is_code:
             yield f"   {line}"
         elif row := ROW.match(line):
-            if not ROW.match(last) and not RULE.match(last):
+            if not ROW.match(previous) and not RULE.match(previous):
                 yield from (".. list-table::", "   :header-rows: 1", "")
-            for place, cell in enumerate(row[1].split("|")):
-                yield f"   {' ' if place else '*'} - {CODE.sub(SEPARATE, cell.strip())}"
+            for position, cell in enumerate(row[1].split("|")):
+                yield f"   {' ' if position else '*'} - {CODE.sub(ESCAPED_SPACE, cell.strip())}"
         elif not RULE.match(line):
-            if ITEM.match(line) and last and not last.startswith(" ") and not ITEM.match(last):
+            if ITEM.match(line) and previous and not previous.startswith(" ") and not ITEM.match(previous):
                 yield ""
-            yield CODE.sub(SEPARATE, line)
-        last = line
+            yield CODE.sub(ESCAPED_SPACE, line)
+        previous = line
 
 
-SEPARATE = r"\1\\ "
-"""Where a name goes on as text, as in `Entry`s."""
+ESCAPED_SPACE = r"\1\\ "
+"""Adds an escaped space, which reStructuredText needs between a name and letters that follow it, as in `Entry`s."""

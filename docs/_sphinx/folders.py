@@ -1,4 +1,4 @@
-"""Links to folders of the repository become plain text: pages have no folders to show."""
+"""Turns links to folders of the repository into plain text, because the HTML site has no page for a folder."""
 
 from __future__ import annotations
 

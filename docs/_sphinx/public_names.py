@@ -1,4 +1,4 @@
-"""The reference is complete: a public name that no page has is a warning, and so an error of `make docs`."""
+"""Checks that the reference is complete: an undocumented public name causes a warning, which fails `make docs`."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from sphinx.util import logging
 
 import aioraft
 
-INSIDE = "aioraft._core"
-"""Private, and documented all the same, for those who work on aioraft."""
+CORE_MODULE = "aioraft._core"
+"""This module is private, but documented for contributors."""
 
 
 def setup(app: Sphinx) -> dict[str, bool]:
@@ -25,22 +25,22 @@ def setup(app: Sphinx) -> dict[str, bool]:
 
 def check(_app: Sphinx, environment: BuildEnvironment) -> None:
     documented = {name for name, *_ in environment.get_domain("py").get_objects()}
-    # One page is enough for what has two names: `aioraft.command` is `aioraft.objects.command`.
-    twice = {id(found) for name, found in public() if name in documented}
-    for name, found in public():
-        if name not in documented and id(found) not in twice:
+    # One page is enough for an object with two names: `aioraft.command` is `aioraft.objects.command`.
+    documented_ids = {id(value) for name, value in public_objects() if name in documented}
+    for name, value in public_objects():
+        if name not in documented and id(value) not in documented_ids:
             logging.getLogger(__name__).warning("%s is public, and no page of docs/reference documents it", name)
 
 
 @functools.cache
-def public() -> list[tuple[str, object]]:
-    """Return what each public module says it has, by its full name."""
-    named = [(f"{name}.{one}", getattr(module, one)) for name, module in modules() for one in module.__all__]
-    # What `_core._raw` has is documented as `aioraft.raw`.
-    return [(name, found) for name, found in named if not isinstance(found, types.ModuleType)]
+def public_objects() -> list[tuple[str, object]]:
+    """Return the full name and the object for each entry in the `__all__` of each public module."""
+    named = [(f"{name}.{member}", getattr(module, member)) for name, module in modules() for member in module.__all__]
+    # Skip modules: the contents of `_core._raw` are documented as `aioraft.raw`.
+    return [(name, value) for name, value in named if not isinstance(value, types.ModuleType)]
 
 
 def modules() -> Iterator[tuple[str, object]]:
-    found = (module.name for module in pkgutil.walk_packages(aioraft.__path__, "aioraft."))
-    for name in ("aioraft", INSIDE, *(name for name in found if "._" not in name)):
+    names = (module.name for module in pkgutil.walk_packages(aioraft.__path__, "aioraft."))
+    for name in ("aioraft", CORE_MODULE, *(name for name in names if "._" not in name)):
         yield name, importlib.import_module(name)

@@ -1,4 +1,4 @@
-"""The order and groups of the pages. They are not in Markdown, where readers of the repository would see them."""
+"""Appends the table of contents (`site_map` in conf.py) to the root page, so that README.md needs no directives."""
 
 from __future__ import annotations
 

@@ -49,7 +49,7 @@ class Dictionary(aioraft.StateMachine[str | None]):
 
 
 def make_node(state: Dictionary, environment: dict[str, str]) -> aioraft.Node[str | None]:
-    """Build this pod's node from the environment, which the manifest describes in the same way for every pod."""
+    """Build this pod's node from environment variables. The manifest sets the same variables for every pod."""
     return aioraft.Node.join(
         name=environment["POD_NAME"],
         seeds=environment["SEEDS"].split(","),
@@ -101,14 +101,14 @@ def make_app(node: aioraft.Node[str | None], state: Dictionary) -> web.Applicati
         return web.json_response({"before": before})
 
     @web.middleware
-    async def explain(request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def errors_as_json(request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
             return await handler(request)
         except aioraft.RaftError as error:
             outcome = None if error.outcome is None else error.outcome.value
             return web.json_response({"error": str(error), "outcome": outcome}, status=503)
 
-    app = web.Application(middlewares=[explain])
+    app = web.Application(middlewares=[errors_as_json])
     app.add_routes(routes)
     return app
 
@@ -124,24 +124,24 @@ async def serve(environment: dict[str, str]) -> None:
     state = Dictionary()
     node = make_node(state, environment)
     runner = web.AppRunner(make_app(node, state), shutdown_timeout=DRAIN_S)
-    operators = web.AppRunner(aioraft.aiohttp.admin(node), shutdown_timeout=DRAIN_S)
+    admin_runner = web.AppRunner(aioraft.aiohttp.admin(node), shutdown_timeout=DRAIN_S)
     await runner.setup()
-    await operators.setup()
-    told_to_end = asyncio.Event()
+    await admin_runner.setup()
+    stop_requested = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, told_to_end.set)
+        asyncio.get_running_loop().add_signal_handler(number, stop_requested.set)
     # The servers start before the node, which waits for other pods: so probes are answered meanwhile.
     await web.TCPSite(runner, environment["POD_IP"], int(environment["HTTP_PORT"])).start()
-    await web.TCPSite(operators, *admin_address(environment)).start()
+    await web.TCPSite(admin_runner, *admin_address(environment)).start()
     running = asyncio.create_task(run(node))
-    ending = asyncio.create_task(told_to_end.wait())
+    stopping = asyncio.create_task(stop_requested.wait())
     try:
-        await asyncio.wait([running, ending], return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([running, stopping], return_when=asyncio.FIRST_COMPLETED)
     finally:
-        ending.cancel()
+        stopping.cancel()
         await runner.cleanup()  # accepts no new requests; pending ones can still use the node
-        await operators.cleanup()
-        await node.aclose()  # a leader hands over
+        await admin_runner.cleanup()
+        await node.aclose()  # a leader transfers its leadership first
         with contextlib.suppress(aioraft.NodeClosedError):  # closed while it waited for the other pods
             await running
 

@@ -9,7 +9,8 @@ use aioraft::engine::command::{Command, CommandKind};
 use aioraft::engine::membership::{encode_changes, Change, Member};
 use aioraft::engine::snapshot::Meta;
 use aioraft::engine::{
-    Effect, Engine, EngineSettings, HandOut, Now, Opening, Reader, Rejection, SnapshotPolicy, BOOTSTRAP, FIRST_GROUP,
+    ApplicationStep, Effect, Engine, EngineSettings, InitialState, Now, Reader, Rejection, SnapshotPolicy, BOOTSTRAP,
+    FIRST_GROUP,
 };
 use aioraft::storage::snapshot::SnapshotName;
 use aioraft::storage::{memory, GroupState, GroupWrite, WriteBatch};
@@ -19,7 +20,7 @@ use prost::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeV2, ConfState, Entry, Message, Snapshot};
 
 #[derive(Arbitrary, Debug)]
-struct Fields {
+struct MessageFields {
     kind: u8,
     from: u8,
     term: u8,
@@ -43,7 +44,7 @@ struct Fields {
 #[derive(Arbitrary, Debug)]
 enum Step {
     Tick,
-    Receive(Fields),
+    Receive(MessageFields),
     Propose(u8),
     Forward { from: u8, number: u8, floor: u8, payload: u8 },
     Reject { from: u8, numbers: Vec<u8> },
@@ -56,8 +57,8 @@ enum Step {
     Transfer(u8),
     TakeSnapshot,
     Captured(bool),
-    SnapshotOf { from: u8, term: u8, index: u8, of_term: u8, voters: u8, learners: u8, outgoing: u8 },
-    SnapshotSent { to: u8, is_there: bool },
+    ReceiveSnapshot { from: u8, term: u8, index: u8, snapshot_term: u8, voters: u8, learners: u8, outgoing: u8 },
+    SnapshotSent { to: u8, is_durable: bool },
 }
 
 fn changes(fields: &[(u8, u8)]) -> Vec<Change> {
@@ -102,12 +103,13 @@ fn ids(bits: u8) -> Vec<u64> {
     (1..=8).filter(|id| bits & (1 << (id - 1)) != 0).collect()
 }
 
-fn message(fields: Fields) -> (u64, Message) {
+fn message(fields: MessageFields) -> (u64, Message) {
     let from = u64::from(fields.from % 4);
     let (mut index, term) = (u64::from(fields.index), u64::from(fields.term));
-    let entries = fields.entries.into_iter().map(|(at, of, data)| {
+    let entries = fields.entries.into_iter().map(|(entry_index, entry_term, data)| {
         index += 1;
-        let (index, term) = if fields.is_consistent { (index, term) } else { (u64::from(at), u64::from(of)) };
+        let (index, term) =
+            if fields.is_consistent { (index, term) } else { (u64::from(entry_index), u64::from(entry_term)) };
         let entry_type = i32::from(fields.entry_type % 4);
         let data = match (fields.is_consistent, entry_type) {
             (true, 0) => Command::new(&data).into_bytes(),
@@ -151,9 +153,9 @@ fn settings() -> EngineSettings {
         max_message_bytes: 1 << 12,
         max_inflight_messages: 4,
         max_uncommitted_bytes: 1 << 16,
-        max_fresh_bytes: 1 << 10,
+        max_buffered_bytes: 1 << 10,
         entry_cache_bytes: 1 << 10,
-        snapshots: SnapshotPolicy { possible: true, entries: 8, bytes: 1 << 12, trail: 2 },
+        snapshots: SnapshotPolicy { is_supported: true, entries: 8, bytes: 1 << 12, trail: 2 },
         has_objects: false,
     }
 }
@@ -172,11 +174,11 @@ fuzz_target!(|steps: Vec<Step>| {
     };
     disk.writer.write(WriteBatch { groups: vec![first], node_records: vec![], sync: true }).unwrap();
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let opening = Opening { group: FIRST_GROUP, state, snapshot: None, durable: None, is_fresh: false };
+    let opening = InitialState { group: FIRST_GROUP, state, snapshot: None, durable: None, is_new_cluster: false };
     let mut engine = Engine::new(&settings(), opening, disk.reader.clone(), &logger).unwrap();
     let mut capture = None;
     let mut now = Now { boottime_ns: 1, wall_ns: 1 };
-    let mut unsynced = std::collections::VecDeque::<aioraft::engine::Persist>::new();
+    let mut unsynced = std::collections::VecDeque::<aioraft::engine::PersistRequest>::new();
     let mut token = 0;
     for step in steps {
         token += 1;
@@ -208,47 +210,47 @@ fuzz_target!(|steps: Vec<Step>| {
                     disk.writer.write(WriteBatch { groups: vec![write], node_records: vec![], sync }).unwrap();
                     engine.handle_persisted(number);
                     if let Some(name) = name {
-                        engine.handle_recorded(name);
+                        engine.handle_snapshot_recorded(name);
                     }
                 }
             }
-            Step::Apply => match engine.hand_out(1 << 10) {
-                Ok(Some(HandOut::Apply(batch))) => engine.handle_application_applied(batch.through),
-                Ok(Some(HandOut::Capture(marker))) => capture = Some(marker),
-                Ok(Some(HandOut::Restore(name))) => engine.handle_application_applied(name.index),
+            Step::Apply => match engine.next_application_step(1 << 10) {
+                Ok(Some(ApplicationStep::Apply(batch))) => engine.handle_application_applied(batch.through),
+                Ok(Some(ApplicationStep::Capture(marker))) => capture = Some(marker),
+                Ok(Some(ApplicationStep::Restore(name))) => engine.handle_application_applied(name.index),
                 Ok(None) => {}
                 Err(_) => return, // the engine stops with an error, which is allowed
             },
-            Step::Route(peer) => engine.handle_route(u64::from(peer % 4)),
-            Step::Lost(peer) => engine.handle_route_lost(u64::from(peer % 4)),
+            Step::Route(peer) => engine.handle_connected(u64::from(peer % 4)),
+            Step::Lost(peer) => engine.handle_disconnected(u64::from(peer % 4)),
             Step::Change(fields) => engine.handle_change(token, &changes(&fields), false, u64::MAX),
             Step::Transfer(to) => engine.handle_transfer(token, Some(u64::from(to % 4)).filter(|to| *to > 0), u64::MAX),
             Step::TakeSnapshot => engine.handle_snapshot_call(token, u64::MAX),
-            Step::Captured(is_whole) => {
+            Step::Captured(succeeded) => {
                 if let Some(marker) = capture.take() {
-                    let aioraft::engine::Marker { index, term, .. } = marker;
+                    let aioraft::engine::SnapshotMarker { index, term, .. } = marker;
                     let name = SnapshotName { group, index, term, bytes: 1, checksum: 1 };
-                    let outcome = if is_whole { Ok(name) } else { Err("the disk is full".to_owned()) };
+                    let outcome = if succeeded { Ok(name) } else { Err("the disk is full".to_owned()) };
                     engine.handle_captured(index, outcome);
                 }
             }
-            Step::SnapshotOf { from, term, index, of_term, voters, learners, outgoing } => {
-                let (from, term, index, of_term) =
-                    (u64::from(from % 4), u64::from(term), u64::from(index), u64::from(of_term));
+            Step::ReceiveSnapshot { from, term, index, snapshot_term, voters, learners, outgoing } => {
+                let (from, term, index, snapshot_term) =
+                    (u64::from(from % 4), u64::from(term), u64::from(index), u64::from(snapshot_term));
                 let auto_leave = false;
                 let (voters, learners, voters_outgoing) = (ids(voters), ids(learners), ids(outgoing));
                 let conf_state = ConfState { voters, learners, voters_outgoing, auto_leave, ..Default::default() };
-                let name = SnapshotName { group, index, term: of_term, bytes: 1, checksum: 1 };
+                let name = SnapshotName { group, index, term: snapshot_term, bytes: 1, checksum: 1 };
                 let mut snapshot = Snapshot { data: name.encode_to_vec(), ..Default::default() };
                 let metadata = snapshot.mut_metadata();
-                (metadata.index, metadata.term) = (index, of_term);
+                (metadata.index, metadata.term) = (index, snapshot_term);
                 metadata.set_conf_state(conf_state.clone());
                 let message =
                     Message { msg_type: 7, from, to: 1, term, snapshot: Some(snapshot), ..Default::default() };
                 let meta = Meta { conf_state, ..Meta::default() };
                 let _ = engine.handle_snapshot(from, message, name, meta);
             }
-            Step::SnapshotSent { to, is_there } => engine.handle_snapshot_sent(u64::from(to % 4), is_there),
+            Step::SnapshotSent { to, is_durable } => engine.handle_snapshot_sent(u64::from(to % 4), is_durable),
         }
         match engine.poll(now) {
             Ok(effects) => unsynced.extend(effects.into_iter().filter_map(|effect| match effect {

@@ -231,7 +231,7 @@ class CoordinationCalls(abc.ABC):
             async with asyncio.timeout(seconds):
                 return [holder_from_core(held) for held in await self._running_core().locks(limit)]
         except TimeoutError as error:
-            raise ReadTimeoutError(f"for {seconds} s no node has answered which locks are held") from error
+            raise ReadTimeoutError(f"for {seconds} s no node has answered the request for the list of locks") from error
 
     def _timer(self, name: str, schedule: Schedule, missed: Missed, ttl: float) -> Timer:
         if missed not in ("skip", "run"):

@@ -129,9 +129,7 @@ def encode(change: Change) -> EncodedChange:
             return "remove", check_id("id", id), "", None
         case UpdateMember(id, address, metadata):
             if address is None and metadata is None:
-                raise ConfigError(
-                    f"nothing is to change about node {safe_repr(id)}: give an address, metadata, or both"
-                )
+                raise ConfigError(f"no change is given for node {safe_repr(id)}: give an address, metadata, or both")
             if address is not None:
                 check_reachable("address", address)
             return "update", check_id("id", id), address or "", check_metadata(metadata)
@@ -146,7 +144,7 @@ def check_metadata(metadata: Mapping[str, str] | None) -> dict[str, str] | None:
     if metadata is None:
         return None
     invalid = ConfigError(
-        f'metadata = {safe_repr(metadata)}: it must map texts to texts in UTF-8, such as {{"zone": "a"}}, or be None'
+        f'metadata = {safe_repr(metadata)}: it must map str to str in UTF-8, such as {{"zone": "a"}}, or be None'
     )
     if not isinstance(metadata, Mapping):
         raise invalid
@@ -157,7 +155,9 @@ def check_metadata(metadata: Mapping[str, str] | None) -> dict[str, str] | None:
         checked[key] = value
     size = sum(len(f"{key}{value}".encode()) for key, value in checked.items())
     if size > _METADATA_BYTES_MAX:
-        raise ConfigError(f"metadata has {size} bytes: its keys and values may have {_METADATA_BYTES_MAX} together")
+        raise ConfigError(
+            f"metadata has {size} bytes: its keys and values may have at most {_METADATA_BYTES_MAX} together"
+        )
     return checked
 
 

@@ -246,6 +246,6 @@ def _check_address(address: object) -> str:
     if not isinstance(address, str) or address.startswith("/"):
         raise ConfigError(f"addresses = {safe_repr(address)}: {_ADDRESS_HINT}")
     if address.startswith(_UNIX_PREFIX):
-        return _UNIX_PREFIX + check_socket_path("the address behind 'unix:'", address.removeprefix(_UNIX_PREFIX))
+        return _UNIX_PREFIX + check_socket_path("the address after 'unix:'", address.removeprefix(_UNIX_PREFIX))
     parse_address("addresses", address)
     return address

@@ -159,7 +159,7 @@ class Config:
         if self.tls is not None and not isinstance(self.tls, TLS):
             raise ConfigError(f"Config.tls = {safe_repr(self.tls)}: it must be an aioraft.TLS, or None")
         if self.tls is not None and self.insecure:
-            raise ConfigError("Config.insecure = True beside tls: with TLS a node may listen anywhere, so leave it out")
+            raise ConfigError("Config.insecure = True with tls: with TLS a node may listen anywhere, so leave it out")
         if self.admin_from not in ("localhost", "anywhere"):
             raise ConfigError(f"Config.admin_from = {safe_repr(self.admin_from)}: it must be 'localhost' or 'anywhere'")
         if self.election_timeout < 3 * self.heartbeat_interval * (1 - 1e-9):  # 3 * 0.1 is more than 0.3
@@ -355,7 +355,7 @@ def check_reachable(what: str, address: object, *, least_port: int = 1) -> tuple
 def check_id(what: str, value: object) -> int:
     if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= _MAX_ID:
         hint = (
-            f"; {value!r} is a text, the number is {value}"
+            f"; {value!r} is a string: give the number {value}"
             if isinstance(value, str) and _ID_PATTERN.match(value)
             else ""
         )

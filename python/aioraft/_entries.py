@@ -210,7 +210,7 @@ class Commits(AsyncIterator["Entry"]):
     async def _fetch(self) -> list[Entry]:
         """Wait until entries after `_fetched_index` are applied, and read some: [] if none has a command."""
         if self._is_reading:
-            raise ReentrantCallError("two tasks read from the same commits() at once: make one for each")
+            raise ReentrantCallError("two tasks read from the same commits() at once: make one for each task")
         self._is_reading = True
         try:
             if self._core.applied <= self._fetched_index:

@@ -355,7 +355,7 @@ class NodeGroups:
         """See `Node.groups`."""
         check_text("kind", kind)
         if kind in self._kinds:
-            raise ConfigError(f"groups({kind!r}) was called before: keep what it returned")
+            raise ConfigError(f"groups({kind!r}) was called before: reuse what that call returned")
         if not callable(make):
             raise ConfigError(f"make = {safe_repr(make)}: it must return the state of a new group, as a class does")
         if replicas is not None and (type(replicas) is not int or not 1 <= replicas <= _REPLICAS_MAX):

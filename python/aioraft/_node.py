@@ -151,7 +151,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """
         super().__init__(config)
         if self._config.tls is not None and self._config.tls.cert is None:
-            raise ConfigError("Config.tls has no cert: a node shows a certificate, so give TLS both cert= and key=")
+            raise ConfigError("Config.tls has no cert: a node needs a certificate, so give TLS both cert= and key=")
         if advertise is not None:
             check_reachable("advertise", advertise)
         self._cluster = check_cluster(cluster)
@@ -161,8 +161,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if name is None and seeds is None and bootstrap_expect is None:
             if id is None and members is None:
                 raise ConfigError(
-                    "a node needs id= and members=, or else name=, seeds= and bootstrap_expect=, with which it finds "
-                    "its place"
+                    "a node needs id= and members=, or else name=, seeds= and bootstrap_expect=, with which it gets "
+                    "its id automatically"
                 )
             self._id = check_id("id", id)
             self._members = check_members(self._id, {} if members is None else members)
@@ -175,8 +175,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
             own_address = advertise = self._seeds.advertise
         else:
             raise ConfigError(
-                "id= and members= name the nodes of a cluster by hand; name=, seeds= and bootstrap_expect= let a node "
-                "find its place: give the one or the other"
+                "id= and members= name the nodes of a cluster by hand; name=, seeds= and bootstrap_expect= assign ids "
+                "automatically: give the one or the other"
             )
         self._listen = check_listen(own_address if listen is None else listen)
         self._advertise = advertise
@@ -368,9 +368,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """
         discovery = self._discovery
         if discovery is not None and discovery.get_loop() is not asyncio.get_running_loop():
-            raise WrongLoopError(
-                f"{self._display_name} starts in another event loop than the one that runs here: close it there"
-            )
+            raise WrongLoopError(f"{self._display_name} is starting in another event loop: close it from that loop")
         own_locks, began = self._release_own_locks(), time.monotonic()
         try:
             own_locks += await self._groups.close_remote()

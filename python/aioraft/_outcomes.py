@@ -46,7 +46,7 @@ def of_result(value: object) -> bytes:
     try:
         return _RESULT + _encoder()(value)
     except Exception as error:
-        return of_error(TypeError(f"the result is a {type(value).__name__}, which no client can be sent: {error}"))
+        return of_error(TypeError(f"the result is a {type(value).__name__}, which cannot be sent to a client: {error}"))
 
 
 def of_error(error: BaseException) -> bytes:
@@ -130,7 +130,7 @@ def msgpack() -> types.ModuleType:
         import msgspec
     except ImportError as error:
         raise ImportError(
-            "results for clients are written by msgspec, which is not installed: pip install 'aioraft[client]', on "
+            "results for clients are encoded with msgspec, which is not installed: pip install 'aioraft[client]', on "
             "nodes and clients alike"
         ) from error
     return msgspec.msgpack

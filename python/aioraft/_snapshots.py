@@ -161,11 +161,11 @@ def _as_iterator(returned: Any) -> Iterator[object]:
         returned.close()  # avoids the warning that it was never awaited
     if _is(returned, Awaitable, AsyncIterable):
         raise TypeError(
-            f"snapshot() returned {describe_type(returned)}, which is not awaited: make it plain, not async"
+            f"snapshot() returned {describe_type(returned)}, which is not awaited: use a plain def, not async"
         )
     raise TypeError(
         f"snapshot() returned {describe_type(returned)}: it must be bytes (such as json.dumps(...).encode()), an "
-        "iterable of chunks of bytes, or a plain callable that returns one of these"
+        "iterable of chunks of bytes, or a non-async callable that returns one of these"
     )
 
 

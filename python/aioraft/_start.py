@@ -59,8 +59,8 @@ def _check_socket(listen: socket.socket) -> None:
         raise ConfigError(f"listen = {safe_repr(listen)}: it must be a TCP socket over IPv4 or IPv6")
     if listen.fileno() < 0:
         raise ConfigError(
-            f"listen = {safe_repr(listen)}: the socket is closed; a node closes the one that it gets, so make one for "
-            "each"
+            f"listen = {safe_repr(listen)}: the socket is closed; a node closes the socket that it gets, so make a "
+            "new one for each node"
         )
     if listen.getsockname()[1] == 0:
         raise ConfigError(f"listen = {safe_repr(listen)}: bind the socket first, such as to ('127.0.0.1', 0)")
@@ -262,7 +262,7 @@ class Seeds:
         for node_id, address in self._founders.items():
             if _is_same_address(address, self.advertise):
                 if len(self._founders) == 1:
-                    _log.info("%s", f"{self.name!r} is to found cluster {self._cluster!r} alone: bootstrap_expect = 1")
+                    _log.info("%s", f"{self.name!r} will form cluster {self._cluster!r} alone: bootstrap_expect = 1")
                 return Place(node_id, self.name, dict(self._founders), identity, is_new=True, is_final=False)
         return None
 
@@ -293,7 +293,7 @@ class Seeds:
                     or "there is no other node to ask: the seeds name only this node"
                 )
                 _log.warning(
-                    "%s", f"{self.name!r} has no place in cluster {self._cluster!r} yet, still asking: {answers}"
+                    "%s", f"{self.name!r} has not joined cluster {self._cluster!r} yet, still asking: {answers}"
                 )
             await asyncio.sleep(next(delays))
         return place
@@ -338,7 +338,7 @@ class Seeds:
         if (refusal := (seed, error.kind)) not in self._logged:
             self._logged.add(refusal)
             level = _REFUSAL_LOG_LEVELS.get(error.kind, logging.DEBUG)
-            _log.log(level, "%s", f"{self.name!r} got no place in cluster {self._cluster!r} from {seed}: {error}")
+            _log.log(level, "%s", f"{self.name!r} could not join cluster {self._cluster!r} through {seed}: {error}")
 
 
 class _DetachedThreadPool(concurrent.futures.ThreadPoolExecutor):
@@ -362,7 +362,7 @@ def check_seeds(
     ]
     if missing:
         raise ConfigError(
-            f"{missing[0]}= is missing: a node that finds its place needs all of name=, seeds= and bootstrap_expect="
+            f"{missing[0]}= is missing: a node without id= and members= needs name=, seeds= and bootstrap_expect="
         )
     if not is_short_text(name, _NAME_BYTES_MAX):
         raise ConfigError(

@@ -202,7 +202,7 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
         if _is_async(getattr(machine, method)):
             raise ConfigError(
                 f"state_machine.{method} is async: it must be a plain method, since every node runs it at the same "
-                "place in the log; await what it decided after `propose`"
+                "place in the log; do async work after `propose` returns"
             )
     if has_snapshot(machine) and not _overrides(machine, "restore"):
         raise ConfigError(
@@ -218,7 +218,7 @@ def check_factory(factory: Callable[[], StateMachine[Any]]) -> None:
 
     if isinstance(factory, Replicated) or not callable(factory):
         raise ConfigError(
-            f"factory = {safe_repr(factory)}: each node needs a state machine of its own, so give what makes one, such "
+            f"factory = {safe_repr(factory)}: each node needs a state machine of its own, so give a factory, such "
             "as the class"
         )
     origin = typing.get_origin(factory) or factory
@@ -384,7 +384,7 @@ class StateComparison:
         if node not in self._differences:
             _log.error(
                 "the copies of the state differ: %s is not the same on node %d and node %d, as of entry %d; do all "
-                "nodes run the same program, and does what it applies depend on nothing but the log and the state?",
+                "nodes run the same program, and does applying an entry depend only on the log and the state?",
                 part,
                 self.node,
                 node,

@@ -191,7 +191,7 @@ NO_LEADER: Final = "there was no leader: is a majority of the members running, a
 def why_no_leader(status: Status) -> str:
     troubles = describe_disconnected_peers(status)
     if status.role == "forming":
-        return f"the cluster is not formed yet, which takes all its members once; {troubles or 'it is being formed'}"
+        return f"the cluster is not formed yet: all founders must connect first; {troubles or 'it is being formed'}"
     if troubles:
         return f"it is not connected to {troubles}"
     return "check that a majority of members is up"

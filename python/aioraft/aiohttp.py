@@ -254,7 +254,9 @@ def _on_leader(handler: Handler, *, proxy: bool, key: web.AppKey[Any]) -> Handle
         if not proxy or request.headers.get("upgrade", "").lower() == "websocket":
             raise web.HTTPTemporaryRedirect(target)
         if _was_forwarded(request):
-            raise unavailable("this node was taken for the leader, and is not: an election is under way")
+            raise unavailable(
+                "the request was forwarded to this node, which is not the leader: an election is under way"
+            )
         return await request.config_dict[_FORWARDER].forward(
             request, target, functools.partial(_is_leader_alive, node, status.leader)
         )
@@ -434,12 +436,12 @@ class _Forwarder:
                 await response.write_eof()
                 return response
         except ClientConnectorError as error:
-            _log.warning("a request could not be passed on to the leader: %s", error)
+            _log.warning("a request could not be forwarded to the leader: %s", error)
             raise unavailable("the leader cannot be reached: try again") from error
         except (ClientError, TimeoutError) as error:
             if response is not None and response.prepared:
                 raise  # break the connection, so that the client does not treat a partial answer as complete
-            _log.warning("the leader has not answered a request that was passed on: %r", error)
+            _log.warning("the leader has not answered a forwarded request: %r", error)
             raise web.HTTPBadGateway(
                 text="the leader did not answer, but may have carried out the request: check before you repeat it"
             ) from error

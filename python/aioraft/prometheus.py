@@ -181,9 +181,9 @@ def _voters(status: Status, _: Metrics) -> list[Sample]:
 
 
 _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
-    _gauge("aioraft_up", "1 while it runs.", lambda status, _: status.role not in ("closed", "stopped")),
+    _gauge("aioraft_up", "1 while this node runs.", lambda status, _: status.role not in ("closed", "stopped")),
     _gauge("aioraft_is_leader", "1 while this node leads.", lambda status, _: status.role == "leader"),
-    _gauge("aioraft_has_leader", "1 while it knows of a leader.", lambda status, _: status.leader is not None),
+    _gauge("aioraft_has_leader", "1 while this node knows of a leader.", lambda status, _: status.leader is not None),
     _gauges(
         "aioraft_voters",
         "Voters by state: connected to this node (itself included), or missing.",
@@ -208,7 +208,7 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
     ),
     _gauge(
         "aioraft_state_differs",
-        "1 while another node is known to have another state.",
+        "1 while another node is known to have a different state.",
         lambda status, _: status.difference is not None,
     ),
     _gauge("aioraft_term", "The current term.", lambda status, _: status.term),
@@ -308,7 +308,7 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
         "peer",
         _progress,
     ),
-    _counters("aioraft_snapshots", "Snapshots of the state machine, by what became of them.", "event", _snapshots),
+    _counters("aioraft_snapshots", "Snapshots of the state machine, by outcome.", "event", _snapshots),
     _gauges(
         "aioraft_locks",
         "Locks, semaphores, elections and timers of this process.",

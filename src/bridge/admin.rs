@@ -294,7 +294,7 @@ impl AdminClient {
             // This fails if the call was cancelled.
             let _ = sender.send(work(&cancelled));
         });
-        thread.map_err(|error| PyOSError::new_err(format!("no thread can be started to ask the node: {error}")))?;
+        thread.map_err(|error| PyOSError::new_err(format!("cannot start a thread for the request: {error}")))?;
         loop {
             let waiting = &mut receiver;
             match py.detach(move || waiting.recv_timeout(SIGNAL_CHECK_INTERVAL)) {
@@ -305,7 +305,7 @@ impl AdminClient {
                 }
                 Err(RecvTimeoutError::Timeout) => py.check_signals().inspect_err(|_| self.give_up())?,
                 Err(RecvTimeoutError::Disconnected) => {
-                    return Err(RaftError::new_err("the thread that asked the node panicked: please report this"));
+                    return Err(RaftError::new_err("the thread that sent the request panicked: please report this"));
                 }
             }
         }
@@ -325,7 +325,8 @@ fn request_for_group(group: Option<GroupName>, ask: GroupOperation) -> AdminOper
 
 fn wrong_answer_error() -> PyErr {
     AdminError::new_err((
-        "the node's answer does not match the request, which may have been carried out: check that before you repeat it",
+        "the node's answer does not match the request, which may have been carried out: check that before you repeat \
+         it",
         "unknown",
     ))
 }

@@ -61,13 +61,13 @@ impl Claims {
         };
         if name.is_empty() || name.len() > CLAIM_TEXT_BYTES_MAX || permits == 0 {
             return Err(PyValueError::new_err(format!(
-                "a name has 1 to {CLAIM_TEXT_BYTES_MAX} bytes, not {}, and at least one permit",
+                "the name must have 1 to {CLAIM_TEXT_BYTES_MAX} bytes (it has {}), and permits must be at least 1",
                 name.len()
             )));
         }
         if note.len() > CLAIM_TEXT_BYTES_MAX {
             return Err(PyValueError::new_err(format!(
-                "a note has {CLAIM_TEXT_BYTES_MAX} bytes at most, not {}",
+                "a note may have at most {CLAIM_TEXT_BYTES_MAX} bytes, not {}",
                 note.len()
             )));
         }
@@ -197,8 +197,8 @@ pub fn to_python(py: Python<'_>, answer: ClaimAnswer) -> PyResult<Bound<'_, PyAn
         ClaimAnswer::Holds(token) => Ok(token.into_pyobject(py)?.into_any()),
         ClaimAnswer::Waits => Ok(0_u64.into_pyobject(py)?.into_any()),
         ClaimAnswer::NotHeld => Err(LockLostError::new_err(
-            "the lock is lost: this node did not renew it in time, because its event loop was blocked or it knew no leader; \
-             acquire the lock again",
+            "the lock is lost: this node did not renew it in time, because its event loop was blocked or it knew no \
+             leader; acquire the lock again",
         )),
         ClaimAnswer::Holders(holders) => {
             let holders = holders.into_iter().map(|holder| (holder.owner, holder.token)).collect::<Vec<_>>();

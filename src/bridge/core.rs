@@ -872,8 +872,8 @@ impl Core {
             let name = self.name();
             WrongLoopError::new_err(match caller {
                 ForeignThread::Process => format!(
-                    "{name} was started before this process was forked and runs only in the parent: start nodes, and open \
-                     groups, after forking"
+                    "{name} was started before this process was forked and runs only in the parent: start nodes, and \
+                     open groups, after forking"
                 ),
                 ForeignThread::Thread => format!(
                     "{name} was called from another thread, not its event loop's: use \
@@ -890,7 +890,7 @@ impl Core {
             return Ok(());
         }
         Err(WrongLoopError::new_err(format!(
-            "{} belongs to another event loop than the one that runs here: use it in the loop in which it was \
+            "{} belongs to another event loop than the running one: use it in the loop in which it was \
              started",
             self.name()
         )))

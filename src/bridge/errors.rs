@@ -51,8 +51,8 @@ pub fn of_proposal(failure: Failure) -> PyErr {
         Failure::TooLong { reason } => ProposalTooLargeError::new_err(reason),
         Failure::AppliedWithoutResult { index } => AppliedWithoutResultError::new_err((
             format!(
-                "the proposal was applied once, at or before index {index}, and its result is not known here: a snapshot \
-                 contained it, or an earlier call had its key; read the state instead of proposing it again"
+                "the proposal was applied once, at or before index {index}, and its result is not known here: a \
+                 snapshot contained it, or an earlier call had its key; read the state instead of proposing it again"
             ),
             index,
         )),
@@ -66,7 +66,7 @@ pub fn of_proposal(failure: Failure) -> PyErr {
 /// The exception of a proposal whose timeout is already over.
 pub fn no_time_to_propose() -> PyErr {
     ProposalTimeoutError::new_err(
-        "timeout = 0: no time was left for the proposal, so it was not sent and is not committed; give it some seconds",
+        "timeout = 0: no time was left for the proposal, so it was not sent and is not committed; raise the timeout",
     )
 }
 
@@ -78,7 +78,7 @@ pub fn stops_event_loop(py: Python<'_>, error: &PyErr) -> bool {
 
 /// The exception of a read whose timeout is already over.
 pub fn no_time_to_read() -> PyErr {
-    ReadTimeoutError::new_err("timeout = 0: no time was left to ask a majority; give it some seconds")
+    ReadTimeoutError::new_err("timeout = 0: no time was left to ask a majority; use a timeout above 0")
 }
 
 /// The exception of a read that ended with `failure`. A read proposes nothing.
@@ -108,7 +108,7 @@ pub fn of_read(failure: Failure) -> PyErr {
 pub fn of_transfer(failure: Failure) -> PyErr {
     match failure {
         Failure::TimedOutUnsent { reason } => TransferTimeoutError::new_err(format!(
-            "the deadline passed before another node led ({reason}): check which node leads, and allow more time"
+            "the deadline passed before another node became leader ({reason}): check the leader, and allow more time"
         )),
         other => of_read(other),
     }
@@ -116,7 +116,7 @@ pub fn of_transfer(failure: Failure) -> PyErr {
 
 /// The exception of a leadership transfer whose timeout is already over.
 pub fn no_time_to_transfer() -> PyErr {
-    TransferTimeoutError::new_err("timeout = 0: no time was left to transfer leadership; give it some seconds")
+    TransferTimeoutError::new_err("timeout = 0: no time was left to transfer leadership; use a timeout above 0")
 }
 
 /// What to do about a membership change whose outcome is unknown.
@@ -131,7 +131,8 @@ pub fn of_change(failure: Failure) -> PyErr {
         )),
         Failure::TimedOut => MembershipTimeoutError::new_err((
             format!(
-                "the deadline passed while the change was under way, so it may take effect, now or later: {REQUEST_AGAIN}"
+                "the deadline passed while the change was under way, so it may take effect, now or later: \
+                 {REQUEST_AGAIN}"
             ),
             None::<bool>,
         )),
@@ -155,7 +156,7 @@ pub fn of_change(failure: Failure) -> PyErr {
 
 /// The exception of a membership change whose timeout is already over.
 pub fn no_time_to_change() -> PyErr {
-    MembershipTimeoutError::new_err(("timeout = 0: no time was left for the change; give it some seconds", false))
+    MembershipTimeoutError::new_err(("timeout = 0: no time was left for the change; use a timeout above 0", false))
 }
 
 /// The exception of a snapshot that ended with `failure`.
@@ -171,7 +172,7 @@ pub fn of_snapshot(failure: Failure) -> PyErr {
 
 /// The exception of a snapshot whose timeout is already over.
 pub fn no_time_for_snapshot() -> PyErr {
-    SnapshotTimeoutError::new_err("timeout = 0: no time was left to take a snapshot; give it some seconds")
+    SnapshotTimeoutError::new_err("timeout = 0: no time was left to take a snapshot; use a timeout above 0")
 }
 
 /// The exception of `start` for a node that could not start.
@@ -209,7 +210,7 @@ pub fn stopped_error(py: Python<'_>, reason: &Fatal, commitment: PendingOutcome)
 /// left the node, and `None` if its outcome is unknown.
 pub fn closed_error(committed: Option<bool>) -> PyErr {
     let message = match committed {
-        Some(_) => "the node was closed before the call left it: nothing is committed",
+        Some(_) => "the node was closed before it sent the call: nothing is committed",
         None => "the node was closed while the call was under way: a proposal may or may not be applied",
     };
     NodeClosedError::new_err((message, committed))

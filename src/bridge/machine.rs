@@ -292,8 +292,8 @@ impl Machine {
         }
         let kind = value.get_type().name().map_or_else(|_| "an awaitable".to_owned(), |name| name.to_string());
         PyTypeError::new_err(format!(
-            "{method} returned an awaitable ({kind}), which no replica awaits: make it plain, return the result itself, \
-             and await what it decided after `propose`"
+            "{method} returned an awaitable ({kind}), which no replica awaits: use a plain def, return the result \
+             itself, and do async work after `propose` returns"
         ))
     }
 

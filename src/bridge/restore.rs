@@ -52,14 +52,16 @@ pub fn restore<'py>(
 #[pyo3(signature = (file: "str", other: "bool" = false))]
 pub fn read_backup(py: Python<'_>, file: PathBuf, other: bool) -> PyResult<Chunks> {
     let opened = py.detach(|| {
-        let backup = backup::open(&file)?;
-        if other {
-            backup.open_group(0).transpose()
-        } else {
-            Ok(Some(backup.first))
+        let backup = backup::open(&file).map_err(|error| error.to_string())?;
+        if !other {
+            return Ok(backup.first);
+        }
+        match backup.open_group(0) {
+            Some(opened) => opened.map_err(|error| error.to_string()),
+            None if backup.missing.removed.is_empty() => Err("the backup contains no other group".to_owned()),
+            None => Err("the group was removed while the backup was taken".to_owned()),
         }
     });
-    let opened = opened.map_err(|error| RaftError::new_err(error.to_string()))?;
-    let opened = opened.ok_or_else(|| RaftError::new_err("the group was removed meanwhile"))?;
+    let opened = opened.map_err(RaftError::new_err)?;
     Ok(Chunks::new(opened.chunks()))
 }

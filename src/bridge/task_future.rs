@@ -140,7 +140,9 @@ impl TaskFuture {
         let mut state = slf.get().state.lock();
         if state.task.is_some() {
             drop(state);
-            return Err(PyRuntimeError::new_err("another task awaits this call already: make a call in each task"));
+            return Err(PyRuntimeError::new_err(
+                "another task awaits this call already: make a separate call in each task",
+            ));
         }
         state.task = Some(Callback { function, context });
         let has_ended = state.end.is_some();

@@ -77,7 +77,7 @@ impl World {
         }
         if let Some(violation) = outcome.violation {
             return Err(RaftError::new_err(format!(
-                "the simulated world of seed {} with {} nodes found a fault of aioraft itself, not of the state \
+                "the simulated world of seed {} with {} nodes found a bug in aioraft itself, not in the state \
                  machine: please report it with this text ({violation})",
                 self.seed, self.nodes
             )));

@@ -237,7 +237,7 @@ impl Client {
             (Some(link), _) if link.host.is_open => format!("node {} did not answer", link.host.id),
             (_, Some(error)) => format!("no node was reached: {error}"),
             (Some(link), None) => format!("node {} has opened no session yet: is there a leader?", link.host.id),
-            (None, None) => "no node was reached yet".to_owned(),
+            (None, None) => "no node has been reached yet".to_owned(),
         }
     }
 
@@ -257,7 +257,7 @@ impl Client {
             Some(link) if !is_reading && link.host.is_open => link.host.unanswered_since = None,
             Some(link) if is_silent(link) => {
                 let reason = match link.host.is_open {
-                    true => format!("nothing came from it for {timeout:?}"),
+                    true => format!("it has sent nothing for {timeout:?}"),
                     false => format!("it did not open a session within {timeout:?}: is there a leader?"),
                 };
                 self.handle_host(Err(reason));

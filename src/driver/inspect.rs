@@ -41,7 +41,10 @@ pub enum InspectError {
     #[error(transparent)]
     Storage(StorageError),
     /// The operating system cannot read a file or directory.
-    #[error("cannot {operation} {}: {source}; look at it as the user that runs the node, and check the disk", path.display())]
+    #[error(
+        "cannot {operation} {}: {source}; inspect it as the user that runs the node, and check the disk",
+        path.display()
+    )]
     Unreadable {
         /// The file or directory.
         path: PathBuf,
@@ -53,7 +56,7 @@ pub enum InspectError {
     /// A running node changes the directory too fast.
     #[error(
         "the data directory {0} is used by a running node, and its files changed {ATTEMPTS} times while they were \
-         read: try again when the node has less to do, or stop it first"
+         read: try again when the node is less busy, or stop it first"
     )]
     Busy(PathBuf),
 }

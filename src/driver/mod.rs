@@ -26,7 +26,7 @@ mod tests;
 /// Decodes a node record, for fuzzing.
 #[cfg(fuzzing)]
 pub fn read_node_record(bytes: &[u8]) {
-    let _ = crate::node::identity::NodeRecord::boot(
+    let _ = crate::node::identity::NodeRecord::for_this_start(
         Some(bytes),
         1,
         "cluster",

@@ -62,11 +62,11 @@ enum Stop {
     Storage(#[from] StorageError),
     #[error("this node cannot continue: {0}")]
     Fault(Fault),
-    #[error("the test that this node runs in has crashed it")]
+    #[error("a test has crashed this node on purpose")]
     Crashed,
     #[error(transparent)]
     Ended(#[from] Exclusion),
-    #[error("the consensus engine panicked, so this node stops and leaves its log as it is; please report this: {0}")]
+    #[error("the consensus engine panicked, so this node stops and leaves its log unchanged; please report this: {0}")]
     Panic(String),
 }
 
@@ -215,7 +215,7 @@ impl Driver {
         settings.frees_earlier_locks &= OPENED_DIRECTORIES.lock().insert(identity);
         let captures =
             Captures::new(options.id, snapshots.clone(), Box::new(DriverWaker(wake.clone())), options.dispatch.clone());
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut driver = Self {
             id: options.id,
             node: Node::new(
@@ -223,9 +223,9 @@ impl Driver {
                 Replica::new(engine, port.results.clone(), APPLY_BATCH_BYTES),
                 groups,
                 members,
-                moment(begun),
+                moment(started_at),
             ),
-            started_at: begun,
+            started_at,
             data: DataDir::new(persister, snapshots, captures),
             network,
             incoming: Incoming {
@@ -417,7 +417,7 @@ impl Driver {
             let free_mib = free_bytes >> 20;
             let remedy = match self.options.takes_snapshots {
                 true => "the node takes a snapshot, and removes the log before it",
-                false => "the log grows until it is full, since the state machine has no snapshot()",
+                false => "the log grows until the disk is full, since the state machine has no snapshot()",
             };
             tracing::warn!(
                 node = self.id,
@@ -439,7 +439,8 @@ impl Driver {
                 node = self.id,
                 fsync_ms,
                 election_timeout_ms,
-                "an fsync of the log {verb} {fsync_ms} ms, more than half of the election timeout: the disk is too slow or shared"
+                "an fsync of the log {verb} {fsync_ms} ms, more than half of the election timeout: the disk is too \
+                 slow or shared"
             );
         }
     }

@@ -50,7 +50,7 @@ pub enum RecoverError {
     #[error("node {0} was removed from its cluster, or was being removed: recover the directory of another node")]
     Removed(NodeId),
     /// The directory cannot be copied, for example because the disk is full.
-    #[error("no copy of the data directory can be kept at {to}: {source}; nothing was changed: name another folder with --copy")]
+    #[error("cannot copy the data directory to {to}: {source}; nothing was changed: name another folder with --copy")]
     Copy {
         /// The path of the copy.
         to: PathBuf,
@@ -325,7 +325,7 @@ fn keep_copy(dir: &Path, copies: Option<&Path>) -> Result<PathBuf, RecoverError>
     let is_inside =
         copies.and_then(|folder| folder.canonicalize().ok()).is_some_and(|folder| folder.starts_with(&canonical_dir));
     if is_inside {
-        return Err(RecoverError::Copy { to, source: io::Error::other("this is inside the data directory") });
+        return Err(RecoverError::Copy { to, source: io::Error::other("that path is inside the data directory") });
     }
     let failed = |source| RecoverError::Copy { to: to.clone(), source };
     storage::disk::private_dir_builder().create(&to).map_err(failed)?; // never overwrites another recovery's copy

@@ -29,8 +29,8 @@ pub(super) const LOST_AND_FOUND: &str = "lost+found";
 pub enum RestoreError {
     /// The directory is not empty.
     #[error(
-        "{} holds {found} already, and a backup is restored into an empty or a new directory: name another one, or move \
-         away what is there", dir.display()
+        "{} holds {found} already, and a backup is restored into an empty or a new directory: name another one, or \
+         move its contents away", dir.display()
     )]
     NotEmpty {
         /// The directory.
@@ -57,12 +57,12 @@ pub enum RestoreError {
     Random(getrandom::Error),
     /// The clock of this machine is wrong.
     #[error(
-        "the clock of this machine is wrong, {0} seconds since 1970: set it first, because the first index of \
+        "the clock of this machine is wrong ({0} seconds since 1970): set it first, because the first index of \
          the restored log is derived from the date"
     )]
     Clock(u64),
     /// The backup's index or term is higher than any cluster can reach.
-    #[error("{}: no cluster can reach its entry {index} in term {term}: it is not a backup", file.display())]
+    #[error("{}: its index {index} or term {term} is impossibly high: it is not a backup", file.display())]
     InvalidPosition {
         /// The backup.
         file: PathBuf,

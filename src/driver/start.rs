@@ -47,8 +47,8 @@ pub enum StartError {
     Random(getrandom::Error),
     /// The directory's node is forming a cluster with other members than those in `members=`.
     #[error(
-        "this data directory is forming a cluster of the nodes {formed:?}, but members= lists {listed:?}: list the same ids \
-         until it is formed (their addresses may change)"
+        "this data directory is forming a cluster of the nodes {formed:?}, but members= lists {listed:?}: list the \
+         same ids until it is formed (their addresses may change)"
     )]
     Members {
         /// The members with which it is being formed.
@@ -196,20 +196,15 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
         stored.insert(group, StoredGroup { state, snapshot });
     }
     if let Err(error) = snapshots.retain(&in_use) {
-        tracing::warn!(node = options.id, "a snapshot that is not needed any more cannot be removed: {error}");
+        tracing::warn!(node = options.id, "cannot remove an unused snapshot: {error}");
     }
     let hard_state = &state.hard_state;
     let held = DurableState { term: hard_state.term, vote: hard_state.vote, last_index: state.last_index };
     // If the cluster is formed during this start, it elects its first leader at once.
-    let is_fresh = !matches!(record.stage, FormationStage::Formed(_));
+    let is_new_cluster = !matches!(record.stage, FormationStage::Formed(_));
     let settings = engine_settings(options, &record, nonces);
-    let opening = InitialState {
-        group: FIRST_GROUP,
-        state,
-        snapshot,
-        durable: options.durable_applied,
-        is_new_cluster: is_fresh,
-    };
+    let opening =
+        InitialState { group: FIRST_GROUP, state, snapshot, durable: options.durable_applied, is_new_cluster };
     let engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
     // The other groups get no logger: raft-rs would repeat a message, such as that a majority is out of reach, for each
     // of thousands of groups.

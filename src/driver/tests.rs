@@ -713,7 +713,7 @@ fn wait_until_files_settle(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn a_panic_of_the_engine_stops_the_node_as_a_whole_and_leaves_its_files_as_they_were() {
+fn an_engine_panic_stops_the_whole_node_and_leaves_its_files_unchanged() {
     for victim in ["leader", "follower"] {
         let dir = tempfile::tempdir().unwrap();
         let (mut hosts, members) = cluster(3, Some(dir.path()));
@@ -848,7 +848,7 @@ fn s2_an_older_copy_is_refused_by_peers_that_were_restarted_since() {
         }
     }
     roll_back_node_3(hosts, &members, dir.path(), &older)
-        .assert_refusal_logged_on_both_sides("comes with boot 2, but boot 4 was seen");
+        .assert_refusal_logged_on_both_sides("reports start 2, but start 4 was seen");
 }
 
 #[test]

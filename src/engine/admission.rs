@@ -22,7 +22,7 @@ const PENDING_READS_MAX: usize = 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum DropReason {
     /// The message's `from` or `to` does not match the connection.
-    #[error("it is not addressed from that peer to this node")]
+    #[error("its sender or recipient does not match the connection")]
     Address,
     /// Its sender is not a member.
     #[error("its sender is not a member of the cluster")]
@@ -34,7 +34,7 @@ pub enum DropReason {
     #[error("a field has a value that its type of message cannot have")]
     Field,
     /// A heartbeat commits entries that this node has acknowledged, but no longer has.
-    #[error("it presumes entries that are not in this node's log: a data directory was wiped or rolled back")]
+    #[error("it commits entries that are not in this node's log: a data directory was wiped or rolled back")]
     LostLog,
     /// A follower acknowledges entries that the leader does not have.
     #[error("it acknowledges entries that are not in this node's log: a data directory was wiped or rolled back")]

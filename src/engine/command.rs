@@ -164,7 +164,10 @@ pub enum CommandError {
     #[error("a command of {0} bytes is shorter than its header of {HEADER_LEN} bytes")]
     Short(usize),
     /// Written by a newer build.
-    #[error("a command of format {found} was written by a newer aioraft (this one reads format {VERSION}): upgrade this node")]
+    #[error(
+        "a command of format {found} was written by a newer aioraft (this one reads format {VERSION}): upgrade this \
+         node"
+    )]
     Version {
         /// The version byte found.
         found: u8,

@@ -142,8 +142,8 @@ impl FormationReport {
         if membership.is_some() != matches!(stage, FormationStage::Formed(_)) {
             return None;
         }
-        let (identity, votes) = (decode_identity(report.identity)?, report.votes);
-        Some(Self { identity, members: report.members, stage, membership, is_voter: votes })
+        let (identity, is_voter) = (decode_identity(report.identity)?, report.votes);
+        Some(Self { identity, members: report.members, stage, membership, is_voter })
     }
 }
 
@@ -152,7 +152,7 @@ impl FormationReport {
 pub enum ClusterMismatch {
     /// It is not a member.
     #[error(
-        "node {0} is not a member of this cluster: if it is to be one, add it first (`add_learner`, or `aioraft add`)"
+        "node {0} is not a member of this cluster: if it should be, add it first (`add_learner`, or `aioraft add`)"
     )]
     NotAMember(NodeId),
     /// It was removed.
@@ -160,7 +160,7 @@ pub enum ClusterMismatch {
     Removed(NodeId),
     /// It belongs to the cluster as it was before a recovery.
     #[error(
-        "node {0} belongs to what this cluster was before its quorum was lost and it was recovered: remove its data \
+        "node {0} has data from before this cluster lost its quorum and was recovered: remove its data \
          directory and start it as a new member"
     )]
     Superseded(NodeId),
@@ -182,8 +182,8 @@ pub enum ClusterMismatch {
     Identity(NodeId),
     /// The two nodes have stored different sets of identities.
     #[error(
-        "the two nodes belong to clusters that were formed apart: one of the data directories is from elsewhere, or from \
-         before the cluster was restored from a backup; remove that one, and start its node as a new member"
+        "the two nodes belong to clusters that were formed separately: one of the data directories is from elsewhere, \
+         or from before the cluster was restored from a backup; remove that one, and start its node as a new member"
     )]
     DifferentCluster,
 }

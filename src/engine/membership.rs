@@ -513,7 +513,7 @@ impl Membership {
     ) -> Result<NodeId, InvalidChange> {
         if let Some(known) = self.find_by_identity(member.identity) {
             if id != 0 && id != known {
-                return invalid(format!("this data directory is node {known}'s: it cannot be node {id} as well"));
+                return invalid(format!("this data directory belongs to node {known}: node {id} cannot use it"));
             }
             update_member(plan, known, member, Some(&member.metadata))?;
             self.readmit(plan, known, push_change);
@@ -521,7 +521,7 @@ impl Membership {
         }
         let id = if id == 0 { self.next_id().max(plan.members.keys().next_back().map_or(0, |id| id + 1)) } else { id };
         if id >= CLIENT_BIT {
-            return invalid("a member has the highest possible id, so no id follows it: give the new node one");
+            return invalid("a member has the highest possible id, so none can be assigned: give the new node an id");
         }
         if self.retired.contains(id) && !mutants::on(Mutant::ReuseId) {
             return invalid(format!(
@@ -644,8 +644,8 @@ fn update_member(
         let is_another = member.identity != 0 && member.identity != given.identity;
         if is_another && !mutants::on(Mutant::BindAnyIdentity) {
             return invalid(format!(
-                "node {id} is a member with another data directory: a wiped or replaced disk cannot come back under its old \
-                 id; remove it, and add a new member"
+                "node {id} is a member with another data directory: a wiped or replaced disk cannot come back under \
+                 its old id; remove it, and add a new member"
             ));
         }
         after.identity = given.identity;

@@ -344,9 +344,9 @@ pub enum Fault {
     },
     /// The log contains a command of another start of this node with the same number.
     #[error(
-        "entry {index} of the log was proposed by another start of this node, of the same number: its data directory is an \
-         earlier copy that was put back, or another process runs as this node, from a copy; stop them, and let a new member \
-         take their place"
+        "entry {index} of the log was proposed by another start of this node with the same number: its data directory \
+         is an earlier copy that was put back, or another process runs as this node, from a copy; stop them, and let a \
+         new member take their place"
     )]
     Copied {
         /// Index of the entry.
@@ -360,9 +360,9 @@ pub enum Fault {
     },
     /// The application's durable state is not a prefix of the log (rule D2).
     #[error(
-        "the state machine says that it holds everything up to entry {index} of term {term}, and the log {found}: state \
-         machine and data directory do not belong together, or one of them was rolled back; put both back as they were \
-         together, or start this node as a new member"
+        "the state machine says that it holds everything up to entry {index} of term {term}, and the log {found}: \
+         state machine and data directory do not belong together, or one of them was rolled back; restore both from \
+         the same point in time, or start this node as a new member"
     )]
     Durable {
         /// Last index of that state.
@@ -374,8 +374,8 @@ pub enum Fault {
     },
     /// The log contains calls of replicated objects, and this node was started without any.
     #[error(
-        "entry {index} of the log is a call of a replicated object, and this node was started without any: give it the same \
-         objects as the other nodes"
+        "entry {index} of the log is a call of a replicated object, and this node was started without any: give it the \
+         same objects as the other nodes"
     )]
     NoObjects {
         /// Index of the entry.
@@ -383,8 +383,8 @@ pub enum Fault {
     },
     /// No snapshot contains the entries that were removed from the log.
     #[error(
-        "the log begins after entry {begin}, and no snapshot contains the entries before that: the data directory is damaged; \
-         remove it and start this node as a new member"
+        "the log begins after entry {begin}, and no snapshot contains the entries before that: the data directory is \
+         damaged; remove it and start this node as a new member"
     )]
     NoSnapshot {
         /// Index before the log's first entry.

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_is_short_of_room_has_one_taken_without_a_trail() {
+    fn low_disk_space_triggers_a_snapshot_that_keeps_no_trailing_entries() {
         let policy = SnapshotPolicy { is_supported: true, entries: u64::MAX, bytes: u64::MAX, trail: 20 };
         let mut snapshots = Snapshots::new(policy, 1, None);
         for (is_short, begin) in [(false, 80), (true, 100), (false, 80)] {

@@ -432,7 +432,7 @@ impl HostedClients {
         let mut completed_action = Vec::new();
         let refusal = if !context.routes.client_may_write(connection) {
             Some(
-                "the client's certificate is limited to reading: writing takes one that names aioraft:role:client"
+                "the client's certificate is limited to reading: writing requires one that names aioraft:role:client"
                     .into(),
             )
         } else if !matches!(
@@ -448,7 +448,7 @@ impl HostedClients {
             context.put(Output::LimitReached(Limit::MaxEntryBytes));
             Some(format!("the command has {bytes} bytes, more than the node's Config.max_entry_bytes, {bytes_max}"))
         } else if kind == CommandKind::Group && context.replica.group != FIRST_GROUP {
-            Some("only the first group knows which groups there are".to_owned())
+            Some("only the first group accepts commands about groups".to_owned())
         } else if kind == CommandKind::Coordination {
             self.why_lock_refused(context, client, payload)
         } else if kind == CommandKind::Group {
@@ -482,7 +482,7 @@ impl HostedClients {
             Some(coordination::CoordinationAction::Acquire { name, note, .. })
                 if name.len().max(note.len()) > CLAIM_TEXT_BYTES_MAX =>
             {
-                Some(format!("the name of a lock and its note have {CLAIM_TEXT_BYTES_MAX} bytes at most, each"))
+                Some(format!("a lock's name and note can each have {CLAIM_TEXT_BYTES_MAX} bytes at most"))
             }
             Some(coordination::CoordinationAction::Acquire { .. })
                 if context.replica.engine.coordination().claim_count(client) >= LOCKS_MAX =>
@@ -584,8 +584,8 @@ impl HostedClients {
     fn refuse_session(&self, context: &mut ClientContext<'_>, connection: u64) {
         context.put(Output::LimitReached(Limit::ClientSessions));
         let reason = format!(
-            "the cluster knows {CLIENTS_MAX} clients already (client_sessions): close those that are not needed, or let some \
-             share a connection"
+            "the cluster knows {CLIENTS_MAX} clients already (client_sessions): close those that are not needed, or \
+             let some share a connection"
         );
         context.put(Output::RefuseClient { connection, reason });
     }

@@ -17,7 +17,7 @@ impl Node {
         if missing.is_empty() {
             return "the cluster is being formed".into();
         }
-        format!("the cluster is not formed yet, which takes all its members once; still missing: {missing}")
+        format!("the cluster is not formed yet, as all its members must first connect; still missing: {missing}")
     }
 
     /// Why there is no connection to `peer`; `None` if there is one.

@@ -57,7 +57,7 @@ impl Node {
             }
             NetworkEvent::ProcessEnded { peer } => {
                 if self.replica.engine.handle_peer_process_ended(peer) {
-                    tracing::info!(node = self.id, peer, "the process of node {peer}, which led, has ended");
+                    tracing::info!(node = self.id, peer, "the process of node {peer}, the leader, has ended");
                 }
                 self.groups.wake_each(|replica| {
                     replica.engine.handle_peer_process_ended(peer);
@@ -106,7 +106,7 @@ impl Node {
                     node = self.id,
                     peer = from,
                     group,
-                    "node {from} took no proposals: {}",
+                    "node {from} refused proposals: {}",
                     rejected.reason
                 );
                 let Rejected { boot, numbers, reason, advice, .. } = rejected;
@@ -144,7 +144,7 @@ impl Node {
                                 node = self.id,
                                 peer = to,
                                 index,
-                                "node {to} did not get the snapshot of entry {index}, and it is sent again: {reason}"
+                                "node {to} did not get the snapshot of entry {index}, sending it again: {reason}"
                             );
                         }
                     }
@@ -212,7 +212,12 @@ impl Node {
     /// Logs a message of a group that this node does not have: it has not applied the group's creation yet, or has
     /// applied its removal.
     fn log_unknown_group(&self, peer: NodeId, group: GroupId) {
-        tracing::debug!(node = self.id, peer, group, "node {peer} sent a message for group {group}, which is not here");
+        tracing::debug!(
+            node = self.id,
+            peer,
+            group,
+            "node {peer} sent a message for group {group}, which this node does not have"
+        );
     }
 
     /// A peer's snapshot has arrived. raft-rs decides whether it is installed.
@@ -248,7 +253,7 @@ impl Node {
             Ok(SnapshotName { bytes, .. }) => {
                 self.replica.snapshots.taken += 1;
                 let node = self.id;
-                tracing::info!(node, group, index, bytes, "a snapshot of entry {index} is taken");
+                tracing::info!(node, group, index, bytes, "took a snapshot of entry {index}");
             }
             // The reason needs no log line here: it was logged already, or the application itself has failed the
             // snapshot.
@@ -266,7 +271,7 @@ impl Node {
         // their messages until it learns of that.
         let is_leaving = group != FIRST_GROUP && refused == DropReason::NotAMember;
         if refused.is_benign() || is_leaving {
-            tracing::debug!(node = self.id, peer, group, kind, "a message came late: {refused}");
+            tracing::debug!(node = self.id, peer, group, kind, "ignored an outdated message: {refused}");
         } else {
             self.report_dropped(peer, group, &refused.to_string());
         }

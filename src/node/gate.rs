@@ -328,7 +328,7 @@ impl transport::Gate for Gate {
         }
         let Some(report) = FormationReport::decode(&hello.formation) else {
             let reason =
-                "the handshake's report on forming the cluster is damaged or of a later version: upgrade this node";
+                "the handshake's cluster formation report is damaged or from a newer version: upgrade this node";
             return Err(Refusal::new(RefusalCode::Malformed, reason));
         };
         if report.identity != hello.identity {
@@ -376,8 +376,8 @@ impl transport::Gate for Gate {
         }
         if hello.cluster != *cluster {
             let reason = format!(
-                "this is node {me} of cluster {cluster:?}, and cluster {:?} was meant: correct the cluster's name, or the \
-                 address",
+                "this is node {me} of cluster {cluster:?}, and cluster {:?} was meant: correct the cluster's name, or \
+                 the address",
                 hello.cluster
             );
             return Err(Refusal::new(RefusalCode::Cluster, reason));
@@ -397,7 +397,7 @@ impl transport::Gate for Gate {
         let members = self.members.borrow();
         let me = members.record.id;
         if !members.formation.is_formed() {
-            let reason = format!("node {me} has not formed its cluster yet, so it takes no snapshot of node {from}");
+            let reason = format!("node {me} has not formed its cluster yet, so it refuses node {from}'s snapshot");
             return Err(Refusal::new(RefusalCode::Formation, reason));
         }
         if !members.groups.contains(&name.group) {
@@ -558,7 +558,7 @@ mod tests {
         assert_eq!(gate.admit(&hello(5, 1)), Ok(()));
         let (code, reason) = refused(&gate, &hello(4, 1));
         assert_eq!(code, RefusalCode::Boot);
-        assert!(reason.contains("boot 4") && reason.contains("boot 5") && reason.contains("rolled back"), "{reason}");
+        assert!(reason.contains("start 4") && reason.contains("start 5") && reason.contains("rolled back"), "{reason}");
         assert_eq!(gate.admit(&hello(5, 1)), Ok(()), "the same start connects as often as it likes");
         assert_eq!(gate.admit(&hello(6, 2)), Ok(()), "a restart");
         assert_eq!(refused(&gate, &hello(5, 1)).0, RefusalCode::Boot, "the boot before the restart");

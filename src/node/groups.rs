@@ -270,10 +270,9 @@ impl GroupReplicas {
     fn share_memory(&mut self) {
         let shares = memory_shares(self.replicas.len());
         if std::mem::replace(&mut self.shares, shares) != shares {
-            let engine::EngineSettings { entry_cache_bytes, max_buffered_bytes: max_fresh_bytes, .. } =
-                self.store.settings;
+            let engine::EngineSettings { entry_cache_bytes, max_buffered_bytes, .. } = self.store.settings;
             for local in self.replicas.values_mut() {
-                local.replica.engine.limit_memory(entry_cache_bytes / shares, max_fresh_bytes / shares);
+                local.replica.engine.limit_memory(entry_cache_bytes / shares, max_buffered_bytes / shares);
             }
         }
     }

@@ -171,20 +171,20 @@ impl NodeRecord {
     ) -> Result<Self, RecordError> {
         let StartNonces { identity, nonce, .. } = *nonces;
         let Some(stored) = stored else {
-            let (cluster, stage, peers, reached) =
+            let (cluster, stage, peers, reached_addresses) =
                 (cluster.into(), FormationStage::Unformed, BTreeMap::new(), BTreeMap::new());
-            let (earlier, found_batches) = (Vec::new(), vec![found_batch]);
+            let (earlier_nonces, found_batches) = (Vec::new(), vec![found_batch]);
             return Ok(Self {
                 id,
                 cluster,
                 identity,
                 boot: 1,
                 nonce,
-                earlier_nonces: earlier,
+                earlier_nonces,
                 found_batches,
                 stage,
                 peers,
-                reached_addresses: reached,
+                reached_addresses,
             });
         };
         let record = Self::read(stored)?;
@@ -199,9 +199,9 @@ impl NodeRecord {
 
     /// Returns the record for the start after this one.
     pub fn for_next_start(self, nonce: u64, found_batch: u64) -> Self {
-        let earlier = [self.nonce].into_iter().chain(self.earlier_nonces).take(EARLIER_STARTS_MAX).collect();
+        let earlier_nonces = [self.nonce].into_iter().chain(self.earlier_nonces).take(EARLIER_STARTS_MAX).collect();
         let found_batches = [found_batch].into_iter().chain(self.found_batches).take(EARLIER_STARTS_MAX).collect();
-        Self { boot: self.boot.saturating_add(1), nonce, earlier_nonces: earlier, found_batches, ..self }
+        Self { boot: self.boot.saturating_add(1), nonce, earlier_nonces, found_batches, ..self }
     }
 
     /// Decodes a stored record.
@@ -266,8 +266,8 @@ mod tests {
         assert_eq!(first.boot, 1);
         let stage = FormationStage::Formed([(3, first.identity)].into());
         let peer = PeerRecord { identity: u128::MAX, boot: 2, nonce: 3, term: 4, voted_term: 5, index: 6, batch: 7 };
-        let reached = BTreeMap::from([(9, "there:9".to_string())]);
-        let formed = NodeRecord { stage, peers: [(9, peer)].into(), reached_addresses: reached, ..first.clone() };
+        let reached_addresses = BTreeMap::from([(9, "there:9".to_string())]);
+        let formed = NodeRecord { stage, peers: [(9, peer)].into(), reached_addresses, ..first.clone() };
         let second =
             NodeRecord::for_this_start(Some(&formed.encode()), 3, "shop", &StartNonces::new().unwrap(), 7).unwrap();
         assert_eq!((second.boot, second.identity, &second.stage), (2, first.identity, &formed.stage));

@@ -46,7 +46,8 @@ impl PeerRecord {
         let Hello { from, boot, nonce, .. } = *hello;
         if boot < self.boot {
             let reason = format!(
-                "node {from} comes with boot {boot}, but boot {} was seen before: its data directory was rolled back or copied",
+                "node {from} reports start {boot}, but start {} was seen before: its data directory was rolled back or \
+                 copied",
                 self.boot
             );
             return Err(Refusal::new(RefusalCode::Boot, reason));
@@ -55,7 +56,7 @@ impl PeerRecord {
         if starts_since > 0 && hello.earlier_nonces.get(starts_since - 1).is_some_and(|earlier| *earlier != self.nonce)
         {
             let reason = format!(
-                "node {from} comes with boot {boot}, but its boot {} is not the one that this node has seen: its data \
+                "node {from} reports start {boot}, but its start {} is not the one that this node has seen: its data \
                  directory was rolled back or copied; let a new node take its place",
                 self.boot
             );
@@ -63,9 +64,9 @@ impl PeerRecord {
         }
         if starts_since == 0 && nonce != self.nonce {
             let reason = format!(
-                "node {from} comes with boot {boot}, and another start of that number was seen: an earlier copy of its data \
-                 directory was put back, or two processes run as node {from}, from copies of one data directory; stop it, \
-                 and let a new node take its place"
+                "node {from} reports start {boot}, and another start of that number was seen: an earlier copy of its \
+                 data directory was put back, or two processes run as node {from}, from copies of one data directory; \
+                 stop it, and let a new node take its place"
             );
             return Err(Refusal::new(RefusalCode::Boot, reason));
         }
@@ -74,8 +75,8 @@ impl PeerRecord {
         }
         self.check_durable_state(me, hello).and_then(|()| self.check_log(starts_since, hello)).map_err(|lost_data| {
             let reason = format!(
-                "node {from} starts without what it had on its disk before ({lost_data}): its data directory was rolled \
-                 back, or copied while it ran; let a new node take its place"
+                "node {from} starts without what it had on its disk before ({lost_data}): its data directory was \
+                 rolled back, or copied while it ran; let a new node take its place"
             );
             Refusal::new(RefusalCode::Forgotten, reason)
         })
@@ -101,7 +102,7 @@ impl PeerRecord {
     fn check_log(&self, starts_since: usize, hello: &Hello) -> Result<(), String> {
         match hello.found_batches.get(starts_since - 1) {
             Some(found) if *found < self.batch => {
-                Err(format!("it had written batch {} of its log, which ended at batch {found} then", self.batch))
+                Err(format!("it had written batch {} of its log, which ended at batch {found} on restart", self.batch))
             }
             _ => Ok(()),
         }
@@ -177,7 +178,7 @@ mod tests {
         PeerRecord { identity: 20, boot: 5, nonce: 50, term: 7, voted_term: 7, index: 100, batch: 900 }
     }
 
-    fn hello(boot: u64, nonce: u64, held: DurableState) -> Hello {
+    fn hello(boot: u64, nonce: u64, durable_state: DurableState) -> Hello {
         Hello {
             cluster: "shop".into(),
             lineage: 1,
@@ -192,7 +193,7 @@ mod tests {
             role: Role::Peer,
             advertise: String::new(),
             formation: Vec::new(),
-            durable_state: held,
+            durable_state,
             keepalive_interval_ms: 0,
             max_entry_bytes: 0,
             serves_groups: false,
@@ -252,7 +253,7 @@ mod tests {
         assert_eq!(check(&[70, 60]), Ok(()), "the peer no longer has that nonce");
         let (code, reason) = check(&[71, 61, 51, 40]).unwrap_err();
         assert_eq!(code, RefusalCode::Forgotten);
-        assert!(reason.contains("boot 8") && reason.contains("boot 5") && reason.contains("rolled back"), "{reason}");
+        assert!(reason.contains("start 8") && reason.contains("start 5") && reason.contains("rolled back"), "{reason}");
     }
 
     #[test]

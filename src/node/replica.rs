@@ -175,12 +175,12 @@ impl Replica {
                 deliver(Completion::Locks { token, held, now_ns });
             }
             Request::Query { token, .. } => {
-                let reason = "a node holds the state itself: look at its state machine".to_owned();
+                let reason = "only clients send queries: on a node, read its state machine".to_owned();
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }
             Request::Alarm { at_ns } => self.engine.handle_alarm(at_ns),
             Request::Change { token, .. } => {
-                let reason = "a group has the members of its cluster: change those".to_owned();
+                let reason = "a group's members follow the cluster's: change the cluster's members".to_owned();
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }
             // `Node` handles answers to clients, and the end of the application. The driver handles `OpenGroup` and

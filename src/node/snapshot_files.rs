@@ -27,7 +27,7 @@ impl Node {
         }
         (*has_unused, *removed_at) = (false, Some(self.now.uptime));
         let first = self.replica.engine.snapshots_in_use();
-        let but = first.into_iter().chain(self.groups.snapshots_in_use()).collect();
-        self.push_output(Output::RemoveSnapshots { keep: but });
+        let keep = first.into_iter().chain(self.groups.snapshots_in_use()).collect();
+        self.push_output(Output::RemoveSnapshots { keep });
     }
 }

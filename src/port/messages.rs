@@ -339,14 +339,14 @@ impl Fatal {
 pub enum Exclusion {
     /// It was removed.
     #[error(
-        "this node was removed from its cluster, and its id is never used again: to have it back, start it with an empty \
-         data directory as a new member"
+        "this node was removed from its cluster, and its id is never used again: to add it again, start it with an \
+         empty data directory as a new member"
     )]
     Removed,
     /// The cluster was recovered without it after the loss of its quorum.
     #[error(
-        "this node's cluster was recovered without it, after its quorum was lost: what only this node holds is not part of \
-         the cluster any more; to have the node back, start it with an empty data directory as a new member"
+        "this node's cluster was recovered without it, after its quorum was lost: data that only this node has is \
+         not in the cluster any more; to add the node again, start it with an empty data directory as a new member"
     )]
     Superseded,
 }

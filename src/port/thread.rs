@@ -102,7 +102,7 @@ where
     let (port, wake) = new_port(0, status, application);
     let driver_port = port.clone();
     let start = move || -> Pin<Box<dyn Future<Output = ()>>> {
-        let fatal = Some(Fatal::new("the node or client on whose thread this client runs has ended".to_owned()));
+        let fatal = Some(Fatal::new("this client shares the thread of a node or client that has stopped".to_owned()));
         let stopped = StopGuard { completions: driver_port.completions.clone(), fatal };
         Box::pin(async move {
             let mut stopped = stopped;

@@ -149,7 +149,7 @@ impl<'a, 'py> FromPyObject<'a, 'py> for Bytes<'a> {
     const INPUT_TYPE: PyStaticExpr = type_hint_identifier!("builtins", "bytes");
 
     fn extract(object: Borrowed<'a, 'py, PyAny>) -> PyResult<Self> {
-        let refused = |_| PyTypeError::new_err(format!("bytes are wanted, not {}", object.get_type()));
+        let refused = |_| PyTypeError::new_err(format!("expected bytes, not {}", object.get_type()));
         object.extract().map(Self).map_err(refused)
     }
 }

@@ -54,7 +54,8 @@ fn read_field<'py, T: FromPyObjectOwned<'py>>(config: &Bound<'py, PyAny>, name: 
 pub fn check_inflight(messages: usize) -> PyResult<()> {
     if messages > INFLIGHT_MAX {
         return Err(ConfigInvalidError::new_err(format!(
-            "{messages} messages in flight: raft-rs allocates memory for all of them, so at most {INFLIGHT_MAX} are allowed"
+            "{messages} messages in flight: raft-rs allocates memory for all of them, so at most {INFLIGHT_MAX} are \
+             allowed"
         )));
     }
     Ok(())

@@ -33,13 +33,14 @@ pub fn to_py(error: Error) -> PyErr {
             StepPeerNotFoundError::new_err("the message comes from a node that is no longer a member: ignore it")
         }
         Error::ProposalDropped => ProposalDroppedError::new_err(
-            "the proposal was dropped: there is no leader, it transfers its leadership or was removed, or too much is uncommitted; try again later",
+            "the proposal was dropped: there is no leader, it transfers its leadership or was removed, or too much is \
+             uncommitted; try again later",
         ),
         Error::ConfigInvalid(reason) => ConfigInvalidError::new_err(reason),
         Error::ConfChangeError(reason) => ConfChangeError::new_err(reason),
         Error::RequestSnapshotDropped => RequestSnapshotDroppedError::new_err(
-            "no snapshot was requested: there is no leader, this node leads, its last entry is from an earlier term, or a \
-             snapshot is already requested",
+            "no snapshot was requested: there is no leader, this node leads, its last entry is from an earlier term, \
+             or a snapshot is already requested",
         ),
         Error::CodecError(error) => CodecError::new_err(error.to_string()),
         other => RawError::new_err(other.to_string()),

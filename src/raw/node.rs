@@ -40,7 +40,8 @@ impl FromPyObject<'_, '_> for Change {
         let v1 = object.extract::<ConfChange>().map(Self::V1);
         v1.or_else(|_| object.extract::<ConfChangeV2>().map(Self::V2)).map_err(|_| {
             PyTypeError::new_err(format!(
-                "a ConfChange or ConfChangeV2 is wanted, not {}; `decode` of these classes reads one from an entry's data",
+                "a ConfChange or ConfChangeV2 is needed, not {}; `decode` of these classes reads one from an entry's \
+                 data",
                 object.get_type()
             ))
         })
@@ -124,7 +125,7 @@ impl RawNode {
         match raised.unknown {
             Some(error) => Err(error),
             None => outcome.map_err(|panic| {
-                panicked_error(format!("raft-rs found an invalid state when it was asked: {panic}"), raised.known)
+                panicked_error(format!("raft-rs found an invalid state during a read-only call: {panic}"), raised.known)
             }),
         }
     }
@@ -169,8 +170,8 @@ impl RawNode {
             .map_err(|panic| panicked_error(format!("a node cannot start from this storage: {panic}"), raised.known));
         let node = started?.map_err(errors::to_py)?;
         let instance_id = NEXT_INSTANCE_ID.fetch_add(1, Ordering::Relaxed);
-        let timeouts = (config.min_election_tick(), config.max_election_tick());
-        Ok(Self { node, instance_id, election_timeout_range: timeouts, outstanding: None, failure: None })
+        let election_timeout_range = (config.min_election_tick(), config.max_election_tick());
+        Ok(Self { node, instance_id, election_timeout_range, outstanding: None, failure: None })
     }
 
     /// The internal state, which tests can also change.
@@ -196,7 +197,8 @@ impl RawNode {
         // raft-rs checks this only for elections that a timeout starts.
         if !self.read(|node| node.raft.promotable())? {
             return Err(RawError::new_err(format!(
-                "node {} has no vote, so it cannot lead: the voters come from its storage at the start, later from snapshots and changes",
+                "node {} has no vote, so it cannot lead: the voters come from its storage at the start, later from \
+                 snapshots and changes",
                 self.node.raft.id
             )));
         }
@@ -231,8 +233,8 @@ impl RawNode {
         // The node would otherwise become the only member, and commit alone.
         if self.read(|node| node.raft.prs().conf().to_conf_state().voters.is_empty())? {
             return Err(ConfChangeError::new_err(
-                "this node does not know who the members were before: start it with the members with which the log began, or \
-                 let it receive a snapshot first",
+                "this node does not know who the members were before: start it with the members with which the log \
+                 began, or let it receive a snapshot first",
             ));
         }
         let state = self.write(|node| match &change {

@@ -97,8 +97,8 @@ impl raft::Storage for StorageAdapter {
             if !messages::are_contiguous(&found, low) || too_few || found.len() as u64 > high.saturating_sub(low) {
                 let indexes = found.iter().map(|entry| entry.index).take(10).collect::<Vec<_>>();
                 return Err(PyValueError::new_err(format!(
-                    "entries({low}, {high}) returned those at {indexes:?}: it must return at least one entry, with consecutive \
-                     indexes from {low} on and below {high}"
+                    "entries({low}, {high}) returned indexes {indexes:?}: it must return at least one entry, with \
+                     consecutive indexes from {low} on and below {high}"
                 )));
             }
             raft::util::limit_size(&mut found, max_size);
@@ -263,8 +263,8 @@ impl MemStorage {
         let (begin, end) = (self.first_index()?, self.last_index()?);
         if first < begin || first > end + 1 || !messages::are_contiguous(&entries, first) {
             return Err(PyValueError::new_err(format!(
-                "entries from {first} on do not fit a log from {begin} to {end}: they must begin in it or directly after it, \
-                 and have consecutive indexes"
+                "entries from {first} on do not fit a log from {begin} to {end}: they must begin in it or directly \
+                 after it, and have consecutive indexes"
             )));
         }
         self.0.wl().append(&entries).map_err(errors::to_py)
@@ -277,7 +277,7 @@ impl MemStorage {
         let end = self.last_index()?;
         if index > end {
             return Err(PyValueError::new_err(format!(
-                "compact({index}): the log ends at {end}, and its last entry stays"
+                "compact({index}): the log ends at {end}, and its last entry must stay"
             )));
         }
         self.0.wl().compact(index).map_err(errors::to_py)

@@ -132,7 +132,7 @@ impl World {
             Completion::Ended(token, CallEnd::Failed(ref failure))
                 if self.handle_lock_failure(machine, process, token, failure) => {}
             Completion::Ended(token, CallEnd::Changed { .. }) if process.node.exclusion().is_some() => {
-                self.end_change(token, &ChangeOutcome::Out);
+                self.end_change(token, &ChangeOutcome::SelfRemoved);
             }
             Completion::Ended(token, CallEnd::Changed { index, ids }) => {
                 self.end_change(token, &ChangeOutcome::Done { index, ids })
@@ -218,7 +218,7 @@ impl World {
             Some(application) => (application.final_state().0, application.to_bytes()),
             None => (process.application.applied, process.application.state.to_bytes()),
         };
-        assert_eq!(applied, index, "a snapshot was asked for elsewhere than where it belongs");
+        assert_eq!(applied, index, "a snapshot was requested at the wrong index");
         let meta = [meta.encode(), results.encode_for_snapshot()].concat();
         let head = Head { group, index, term, form: SnapshotForm::Bytes, meta };
         let duration_max = [MS, 20 * MS, 2000 * MS][self.rng.usize(0..3)];
@@ -256,7 +256,7 @@ impl World {
         self.figures.restored += 1;
         let digest = process.application.state.digest;
         self.trace.note(self.now, &[18, machine as u64, index, digest], || {
-            format!("node {}: its application goes on from the snapshot at {index}", process.id)
+            format!("node {}: its application restores the snapshot at {index}", process.id)
         });
         self.report(machine, &MachineEvent::Restored { index });
         self.report(machine, &MachineEvent::ApplicationDigest { applied: index, digest });

@@ -30,7 +30,8 @@ const LINES_PRINTED: usize = 60;
 const WRONG_PRINTED: usize = 3;
 
 const USAGE: &str =
-    "usage: sim seeds COUNT [FIRST] [SECONDS] | sim seed SEED [EDITION] | sim tell SEED [EDITION] | sim mutants [NAME] | sim judge FILE...";
+    "usage: sim seeds COUNT [FIRST] [SECONDS] | sim seed SEED [EDITION] | sim tell SEED [EDITION] | sim mutants [NAME] \
+     | sim judge FILE...";
 
 /// Runs the command that the arguments name.
 pub fn main() -> ExitCode {
@@ -179,7 +180,7 @@ fn judge(files: &[String]) -> ExitCode {
         undecided.len()
     );
     for (key, history) in wrong.iter().take(WRONG_PRINTED) {
-        println!("\nWRONG: the {:?} {key} behaves as no such object can:", kind(*key));
+        println!("\nWRONG: the {:?} {key} has a non-linearizable history:", kind(*key));
         let skipped = history.len().saturating_sub(LINES_PRINTED);
         println!("  ({skipped} calls before)");
         for call in &history[skipped..] {
@@ -276,7 +277,7 @@ impl RunFigures {
 
 impl std::fmt::Display for RunFigures {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { events, calls, answered, applied, starts, leaders, refused, runs: worlds, .. } = self;
+        let Self { events, calls, answered, applied, starts, leaders, refused, runs, .. } = self;
         let Self {
             lost,
             late,
@@ -307,16 +308,17 @@ impl std::fmt::Display for RunFigures {
             lost_in_recovery: forgotten,
             ..
         } = self;
-        let hours = (worlds * END) as f64 / SECOND as f64 / 3600.0;
+        let hours = (runs * END) as f64 / SECOND as f64 / 3600.0;
         write!(
             f,
             "{hours:.1} h of virtual time, {events} events, {calls} calls ({answered} answered), {applied} \
-             applied ({of_groups} in other groups), {starts} starts, {leaders} leaders ({transferred} handed over, {succeeded} times a follower \
-             noticed an end), {changes} changes of the members ({joined} joined, {named} by name), \
-             {recovered} recovered ({forgotten} entries lost), {refused} connections refused, \
+             applied ({of_groups} in other groups), {starts} starts, {leaders} leaders ({transferred} handed over, \
+             {succeeded} times a follower noticed an end), {changes} changes of the members ({joined} joined, {named} \
+             by name), {recovered} recovered ({forgotten} entries lost), {refused} connections refused, \
              {lost} packets lost, {late} late, {repeated} repeated, {snapshots} snapshots ({installed} installed, \
-             {restored} restored, {compacted} readers overtaken), {remote_calls} calls of clients beside the machines ({remote_calls_of_groups} answered by groups, {second_copies} second \
-             copies skipped, {expired} sessions expired), {histories} histories judged ({undecided} undecided)"
+             {restored} restored, {compacted} readers overtaken), {remote_calls} calls of clients beside the machines \
+             ({remote_calls_of_groups} answered by groups, {second_copies} second copies skipped, {expired} sessions \
+             expired), {histories} histories judged ({undecided} undecided)"
         )
     }
 }

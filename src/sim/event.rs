@@ -45,13 +45,13 @@ pub enum StopReason {
     /// It was started with a wrong list of members, as scheduled.
     WrongMembers,
     /// It detected that its disk had been wiped, rolled back or copied.
-    FoundOut,
+    BadDisk,
     /// It learned from its peers that it was removed.
     Removed(NodeId),
     /// It learned from its peers that the cluster was recovered without it.
     Superseded(NodeId),
     /// It stopped for a reason that the schedule does not explain.
-    ByItself(String),
+    Unexpected(String),
 }
 
 /// Something that happened on a machine.
@@ -146,7 +146,7 @@ pub enum ChangeOutcome {
     },
     /// The called node learned from its peers that it was removed. It reports the removal as done, but cannot know the
     /// index.
-    Out,
+    SelfRemoved,
     /// The change never takes effect.
     Refused,
     /// The change was decided, but its result is lost.

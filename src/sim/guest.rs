@@ -73,7 +73,7 @@ fn fault_name(fault: Fault) -> &'static str {
         Fault::SlowLink { .. } => "slow link",
         Fault::Loss { .. } => "lost messages",
         Fault::Break { .. } | Fault::Reset { .. } => "broken connection",
-        Fault::Deaden { .. } => "dead connection",
+        Fault::Stall { .. } => "dead connection",
         Fault::SlowDisk { .. } => "slow disk",
         Fault::FailDisk { .. } => "failed disk",
         Fault::Sleep { .. } | Fault::SetWallClock { .. } => "clock",

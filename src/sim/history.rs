@@ -63,10 +63,10 @@ impl Histories {
         let whole = text.rfind('\n').map_or("", |end| &text[..end]);
         for (number, line) in whole.lines().enumerate() {
             let problem = |what: &str| format!("line {}, \"{line}\": {what}", number + 1);
-            let (call, at, event) = parse(line).ok_or_else(|| problem("this is no event of a history"))?;
+            let (call, at, event) = parse(line).ok_or_else(|| problem("this is not an event of a history"))?;
             if let HistoryEvent::Call(key, action) = event {
                 if !supports(kind(key), action) {
-                    return Err(problem("an object of this key does no such thing"));
+                    return Err(problem("an object of this key has no such operation"));
                 }
                 if open.insert(call, (key, HistoryCall { called: at, ended: None, action, answer: None })).is_some() {
                     return Err(problem("another call has this number"));
@@ -248,9 +248,9 @@ mod tests {
     #[test]
     fn a_malformed_history_is_refused_with_its_line() {
         for (text, reason) in [
-            ("0 call 1 0 read\n0 ok 2\n", "line 2, \"0 ok 2\": this is no event"),
-            ("0 call 1 0 sing\n", "this is no event"),
-            ("0 call 1 0 add 2\n", "does no such thing"),
+            ("0 call 1 0 read\n0 ok 2\n", "line 2, \"0 ok 2\": this is not an event"),
+            ("0 call 1 0 sing\n", "this is not an event"),
+            ("0 call 1 0 add 2\n", "has no such operation"),
             ("0 ok 2 -\n", "no such call"),
             ("0 call 1 0 read\n0 call 2 0 read\n", "another call has this number"),
             ("0 call 1 0 read\n0 ok 2 -\n0 ok 2 -\n", "no such call"),

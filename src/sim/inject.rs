@@ -79,11 +79,11 @@ impl World {
                 self.schedule(self.now + lasts, ScheduledEvent::FaultEnds(number));
             }
             Fault::Break { one, other } => self.break_connections(one, other),
-            Fault::Reset { target, hangs_up_for } => {
+            Fault::Reset { target, proxy_closes_for } => {
                 let machine = self.resolve(target);
-                self.reset_connections(machine, hangs_up_for);
+                self.reset_connections(machine, proxy_closes_for);
             }
-            Fault::Deaden { one, other } => self.stall_connections(one, other),
+            Fault::Stall { one, other } => self.stall_connections(one, other),
             Fault::SlowDisk { target, fsync, lasts } => {
                 let machine = self.resolve(target);
                 self.machines[machine].faults.slow_disk = Some((fsync, self.now + lasts));

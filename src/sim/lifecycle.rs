@@ -68,7 +68,7 @@ impl World {
                 self.report_process_end(machine, &StopReason::WrongMembers);
                 self.start_again(machine, SECOND);
             }
-            Err(reason) => self.report_process_end(machine, &StopReason::ByItself(reason)),
+            Err(reason) => self.report_process_end(machine, &StopReason::Unexpected(reason)),
         }
     }
 
@@ -209,15 +209,15 @@ impl World {
         process.node.finish(false);
         self.carry_out_last(machine, &mut process);
         // A node is right to stop if it detects that its disk was wiped, rolled back or copied.
-        let has_detected_bad_disk = self.machines[machine].is_written_off && matches!(why, StopReason::ByItself(_));
-        self.remove_process(machine, process, false, if has_detected_bad_disk { &StopReason::FoundOut } else { why });
+        let has_detected_bad_disk = self.machines[machine].is_written_off && matches!(why, StopReason::Unexpected(_));
+        self.remove_process(machine, process, false, if has_detected_bad_disk { &StopReason::BadDisk } else { why });
     }
 
     /// A node's disk has failed: the node answers no more calls, and does not touch its files.
     pub(super) fn stop_on_disk_failure(&mut self, machine: MachineId, mut process: Box<Process>) {
         let was_scheduled = std::mem::take(&mut self.machines[machine].faults.disk_fails);
         self.crash_disk(machine, &mut process, true);
-        let why = if was_scheduled { StopReason::DiskFailed } else { StopReason::ByItself("its log failed".into()) };
+        let why = if was_scheduled { StopReason::DiskFailed } else { StopReason::Unexpected("its log failed".into()) };
         self.stop(machine, process, &why);
     }
 

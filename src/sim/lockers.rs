@@ -132,7 +132,7 @@ impl World {
         let claim = locks.last_claim;
         locks.claims.insert(claim, Claim { name, held: None });
         self.report(machine, &MachineEvent::RequestsLock { name });
-        self.trace_lock(machine, name, || format!("stands in line with claim {claim}"));
+        self.trace_lock(machine, name, || format!("waits with claim {claim}"));
         let action =
             CoordinationAction::Acquire { claim, name: name.to_string(), permits: 1, ttl_ns, note: String::new() };
         self.propose_lock_action(process, LockCall::Acquire { claim, sent_ns: now_ns }, &action);
@@ -150,9 +150,7 @@ impl World {
         for (claim, name) in over.collect::<Vec<_>>() {
             process.application.locks.claims.remove(&claim);
             self.report(machine, &MachineEvent::LeavesLock { name });
-            self.trace_lock(machine, name, || {
-                format!("lets go of claim {claim}{}", if is_lost { ", lost" } else { "" })
-            });
+            self.trace_lock(machine, name, || format!("releases claim {claim}{}", if is_lost { ", lost" } else { "" }));
             self.propose_lock_action(process, LockCall::Release, &CoordinationAction::Release { claim });
         }
     }
@@ -237,7 +235,7 @@ impl World {
             _ => {
                 process.application.locks.claims.remove(&claim);
                 self.report(machine, &MachineEvent::LeavesLock { name });
-                self.trace_lock(machine, name, || format!("claim {claim} has lapsed"));
+                self.trace_lock(machine, name, || format!("claim {claim} has expired"));
             }
         }
     }

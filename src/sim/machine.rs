@@ -123,7 +123,7 @@ pub struct MachineFaults {
     pub is_off: bool,
     /// Until this time, a proxy in front of the machine accepts connections and closes them at once, in both
     /// directions.
-    pub hangs_up_until: Time,
+    pub proxy_closes_until: Time,
     /// Its process is suspended until then.
     pub paused_until: Time,
     /// The application's event loop is blocked until then.

@@ -231,7 +231,7 @@ impl World {
                     self.start_joining_node(machine, ids[0], by_name, Some(called_machine));
                 }
             }
-            (ChangeOutcome::Done { .. }, None) | (ChangeOutcome::Out, _) => {}
+            (ChangeOutcome::Done { .. }, None) | (ChangeOutcome::SelfRemoved, _) => {}
             _ => self.schedule_retry(retry),
         }
     }
@@ -306,7 +306,7 @@ impl World {
                 });
                 request(changes.collect())
             }
-            PlannedChange::Note => self.choose_update(view),
+            PlannedChange::Update => self.choose_update(view),
         }
     }
 

@@ -77,7 +77,7 @@ pub enum PlannedChange {
     /// Several promotions, demotions and removals in one change.
     Several,
     /// A change of a member's metadata, or an impossible change, which must be refused.
-    Note,
+    Update,
 }
 
 /// The id with which a machine joins.
@@ -140,9 +140,9 @@ pub enum Fault {
     /// connection.
     Break { one: usize, other: usize },
     /// All connections of a machine break at once. For a while, a proxy in front of it closes each new one.
-    Reset { target: Target, hangs_up_for: Time },
+    Reset { target: Target, proxy_closes_for: Time },
     /// All connections between two machines stay open but carry nothing any more. New ones work.
-    Deaden { one: usize, other: usize },
+    Stall { one: usize, other: usize },
     /// Each fsync takes this long.
     SlowDisk { target: Target, fsync: Time, lasts: Time },
     /// The next write to the disk fails. Later the machine is repaired, and its node started again.
@@ -509,7 +509,7 @@ impl Plan {
                 12..=13 => PlannedChange::Remove,
                 14..=16 => PlannedChange::Replace,
                 17..=18 => PlannedChange::Several,
-                _ => PlannedChange::Note,
+                _ => PlannedChange::Update,
             };
             let timeout = (rng.u32(0..5) > 0).then(|| rng.u64(20..9000) * MS);
             let twice = rng.u32(0..3) == 0;
@@ -807,7 +807,7 @@ impl Plan {
             let (at, one) = (rng.u64(SECOND..HEALED_AT - SECOND), rng.usize(0..self.nodes));
             let all = rng.bool();
             let others = (0..self.nodes).filter(|other| *other != one && (all || *other == (one + 1) % self.nodes));
-            self.faults.extend(others.map(|other| scheduled(at, Fault::Deaden { one, other })));
+            self.faults.extend(others.map(|other| scheduled(at, Fault::Stall { one, other })));
         }
     }
 
@@ -824,8 +824,8 @@ impl Plan {
             let fault = match rng.u32(0..6) {
                 0 => Fault::Pause { target, lasts },
                 1 => Fault::SlowDisk { target, fsync: lasts, lasts },
-                2 | 3 => Fault::Reset { target, hangs_up_for: lasts },
-                _ => Fault::Reset { target, hangs_up_for: 0 },
+                2 | 3 => Fault::Reset { target, proxy_closes_for: lasts },
+                _ => Fault::Reset { target, proxy_closes_for: 0 },
             };
             self.faults.push(scheduled(at, fault));
             at += rng.u64(1500..4000) * MS;
@@ -1130,6 +1130,6 @@ mod tests {
         assert_eq!(drawn(26), drawn(25));
         assert_eq!(drawn(27), drawn(25));
         assert_eq!(drawn(28), drawn(25));
-        assert_eq!(EDITION, 28, "a new edition wants a line of its own here");
+        assert_eq!(EDITION, 28, "a new edition needs a line of its own here");
     }
 }

@@ -115,7 +115,7 @@ impl World {
         self.figures.lost_in_recovery += lost;
         self.trace.note(self.now, &[26, machine as u64, through, lost], || {
             let last = log.last().map_or(begin.0, |entry| entry.index);
-            format!("the cluster goes on from machine {machine}: {through} of {last} entries were committed, {lost} are lost")
+            format!("recovery from machine {machine}: {through} of {last} entries were committed, {lost} are lost")
         });
         let begins = self.now + self.rng.u64(0..3000) * MS;
         self.start_at(machine, begins);
@@ -123,7 +123,7 @@ impl World {
 
     fn open_stopped(&mut self, machine: MachineId) -> OpenLog {
         let MachineStorage { disk, snapshots, .. } = &mut self.machines[machine].storage;
-        let mut opened = disk.open().expect("no node has it open, and it was not damaged");
+        let mut opened = disk.open().expect("the directory is unused and undamaged");
         opened.snapshots = snapshots.clone();
         opened
     }

@@ -492,7 +492,7 @@ impl World {
         if !lock.is_over && lock.held.is_some_and(|(_, until)| until <= now || is_lost) {
             lock.is_over = true;
             let name = lock.name;
-            self.trace.note(now, &[34, remote as u64, name], || format!("remote {remote} lets go of lock {name}"));
+            self.trace.note(now, &[34, remote as u64, name], || format!("remote {remote} releases lock {name}"));
             self.report(FIRST_REMOTE + remote, &MachineEvent::LeavesLock { name });
         }
         if is_claiming {

@@ -213,7 +213,7 @@ impl World {
             Err(Halt::Crash(kind)) => self.crash(machine, process, kind),
             Err(Halt::Disk) => self.stop_on_disk_failure(machine, process),
             Err(Halt::Ended(ended)) => self.stop_permanently(machine, process, ended),
-            Err(Halt::Fault(fault)) => self.stop(machine, process, &StopReason::ByItself(fault.to_string())),
+            Err(Halt::Fault(fault)) => self.stop(machine, process, &StopReason::Unexpected(fault.to_string())),
         }
     }
 
@@ -281,8 +281,8 @@ impl World {
                         .completions
                         .push(ToApplication::Completion(name.group, Completion::Restore { file }));
                 }
-                Output::RemoveSnapshots { keep: but } => {
-                    self.machines[machine].storage.snapshots.retain(&but).expect("a simulated disk lets go of files");
+                Output::RemoveSnapshots { keep } => {
+                    self.machines[machine].storage.snapshots.retain(&keep).expect("a simulated disk can remove files");
                 }
                 Output::LearnAddress { peer, source, address } => self.learn_address(process, peer, source, &address),
                 Output::StopDialling(peer) => {
@@ -344,7 +344,7 @@ impl World {
 
     fn report_changes(&mut self, machine: MachineId, process: &Process, changes: &[Change]) {
         let id = process.id;
-        self.trace.note(self.now, &[22, machine as u64], || format!("node {id}: by itself {changes:?}"));
+        self.trace.note(self.now, &[22, machine as u64], || format!("node {id}: automatic {changes:?}"));
         // A removal is not reported if the member is already leaving its groups (`leaving_since`) because of an earlier
         // request. The member may even be gone already, because a new leader may have applied its removal in this same
         // round.

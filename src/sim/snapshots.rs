@@ -75,8 +75,8 @@ impl World {
             &[28, from.machine as u64, peer, u64::from(arrived), u64::from(is_confirmed)],
             || {
                 let end = match (arrived, is_confirmed) {
-                    (true, true) => "is there",
-                    (true, false) => "is there, and its sender gets no confirmation",
+                    (true, true) => "has arrived",
+                    (true, false) => "has arrived, but its sender gets no confirmation",
                     (false, _) => "is lost",
                 };
                 format!("machine {} -> node {peer}: the snapshot {end}", from.machine)

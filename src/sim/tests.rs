@@ -39,7 +39,7 @@ fn a_seed_decides_everything() {
         let (one, other) = (run(&plan, false), run(&plan, false));
         assert_eq!((one.trace, one.figures), (other.trace, other.figures), "seed {seed}");
         assert_eq!(one.violation, other.violation, "seed {seed}");
-        assert!(one.figures.events > 10_000, "seed {seed} is an idle world: {}", one.figures);
+        assert!(one.figures.events > 10_000, "seed {seed} exercises too little: {}", one.figures);
     }
 }
 
@@ -139,7 +139,7 @@ fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
 fn deliberate_bugs_are_found() {
     let expected = [
         (Mutant::SkipSessionTable, "exactly once"),
-        (Mutant::TimedOutMeansNotCommitted, "outcome truth"),
+        (Mutant::TimedOutMeansNotCommitted, "reported outcomes are correct"),
         (Mutant::BarrierIgnoresCursor, "linearizability"),
         (Mutant::StampFromApplied, "time never runs back"),
         (Mutant::StampFromCutOff, "one holder at a time"),
@@ -151,7 +151,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::RecoverDropsTail, "one incarnation follows another"),
         (Mutant::ApplySecondCopies, "exactly once"),
         (Mutant::LoseClaimAnswers, "one holder at a time"),
-        (Mutant::ForgetLostLeader, "no leader is deposed in vain"),
+        (Mutant::ForgetLostLeader, "no needless election"),
     ];
     let tried = &expected[..expected.len().min(rounds(4, u64::MAX) as usize)];
     let is_missed =

@@ -52,7 +52,7 @@ impl World {
         let Some(machine) = self.callers.transfers.pending.remove(&token) else {
             return (FIRST_TOKEN..FIRST_CHANGE_TOKEN).contains(&token);
         };
-        self.trace.note(self.now, &[20, token], || format!("the call for another leader on machine {machine} ends"));
+        self.trace.note(self.now, &[20, token], || format!("the leader transfer on machine {machine} ends"));
         self.report(machine, &MachineEvent::TransferCallEnded { call: token, is_lost });
         true
     }

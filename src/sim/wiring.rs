@@ -98,7 +98,9 @@ impl World {
 
     pub(super) fn handle_hello(&mut self, from: ProcessId, to: MachineId, hello: &Rc<Hello>) {
         let peer = hello.to;
-        if self.machines[to].faults.hangs_up_until.max(self.machines[from.machine].faults.hangs_up_until) > self.now {
+        if self.machines[to].faults.proxy_closes_until.max(self.machines[from.machine].faults.proxy_closes_until)
+            > self.now
+        {
             return self.redial(from, peer, MS);
         }
         let Some(process) = &self.machines[to].process else {
@@ -440,8 +442,8 @@ impl World {
 
     /// All connections of a machine break at once, and all ends notice. The machine can be dialled again, but for a
     /// while a proxy in front of it closes each new connection.
-    pub(super) fn reset_connections(&mut self, machine: MachineId, hangs_up_for: Time) {
-        self.machines[machine].faults.hangs_up_until = self.now + hangs_up_for;
+    pub(super) fn reset_connections(&mut self, machine: MachineId, proxy_closes_for: Time) {
+        self.machines[machine].faults.proxy_closes_until = self.now + proxy_closes_for;
         for id in (0..self.machines.len()).flat_map(|other| self.network.between(machine, other)).collect::<Vec<_>>() {
             for end in [DIALLER, ACCEPTOR] {
                 let at = self.now + self.rng.u64(0..MS);

@@ -464,8 +464,8 @@ impl World {
             Some((*machine, final_states.collect()))
         });
         let groups = groups.collect();
-        let recovers = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.formation.may_never_form;
-        let (removed_and_runs, without_a_vote) =
+        let must_recover = has_quorum(&newest.conf, |id| self.is_healthy(id)) && !self.formation.may_never_form;
+        let (removed_but_running, without_a_vote) =
             (self.removed_but_running(&newest), self.members_awaiting_vote(&newest));
         let replicas = match self.plan.replicas {
             0 => healthy.len(),
@@ -474,16 +474,16 @@ impl World {
                 processes.filter(|process| process.node.replica.engine.is_voter()).count().min(replicas as usize)
             }
         };
-        let lost = self.lost_groups(&newest, &healthy);
-        let in_lost_groups = self.members_with_replicas(&lost, &newest);
+        let lost_groups = self.lost_groups(&newest, &healthy);
+        let in_lost_groups = self.members_with_replicas(&lost_groups, &newest);
         FinalClusterState {
             healthy,
-            must_recover: recovers,
-            removed_but_running: removed_and_runs,
+            must_recover,
+            removed_but_running,
             without_a_vote,
             groups,
             replicas,
-            lost_groups: lost,
+            lost_groups,
             in_lost_groups,
         }
     }

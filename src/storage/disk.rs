@@ -242,7 +242,7 @@ fn open_with(dir: &Path, options: LogOptions) -> Result<(DiskWriter, DiskReader,
     let guard_file = open_guard(&dir.join("guard"), format.is_some(), &listing)?;
     if format.is_none() {
         if !listing.is_empty() {
-            return Err(StorageError::damaged(dir.join("FORMAT"), "it is missing beside a log"));
+            return Err(StorageError::damaged(dir.join("FORMAT"), "it is missing, although the log exists"));
         }
         directory::write_format(&dir.join("FORMAT"), directory::FORMAT)?;
     }
@@ -365,7 +365,7 @@ fn check_tail(store: &LogStore, listing: &Listing, guard: Guard) -> Result<u64, 
     for cut in &cuts {
         // Only the newest file can have a torn end: the others were synced when the next one was created.
         if listing.files_of(cut.queue).last() != Some(&cut.number) {
-            let detail = format!("it was complete, and can be read only up to byte {}", cut.bytes);
+            let detail = format!("it was written completely, but can be read only up to byte {}", cut.bytes);
             return Err(StorageError::damaged(&cut.path, detail));
         }
     }
@@ -379,7 +379,7 @@ fn check_tail(store: &LogStore, listing: &Listing, guard: Guard) -> Result<u64, 
     }
     let rewrite_bytes = store.files.written_bytes(FileQueue::Rewrite, guard.rewrite_last);
     if guard.rewrite_last >= guard.rewrite_first && rewrite_bytes < guard.rewrite_bytes {
-        let detail = format!("{} bytes of it were durable, and only {rewrite_bytes} can be read", guard.rewrite_bytes);
+        let detail = format!("{} bytes of it were durable, but only {rewrite_bytes} can be read", guard.rewrite_bytes);
         return Err(StorageError::damaged(
             log_dir.join(directory::file_name(FileQueue::Rewrite, guard.rewrite_last)),
             detail,

@@ -15,7 +15,10 @@ use crate::ids::GroupId;
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A file operation failed.
-    #[error("cannot {operation} {}: {source}; check the disk and its permissions, then start the node again", path.display())]
+    #[error(
+        "cannot {operation} {}: {source}; check the disk and its permissions, then start the node again",
+        path.display()
+    )]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -26,7 +29,8 @@ pub enum StorageError {
     },
     /// The disk is full.
     #[error(
-        "cannot {operation} {}: the disk is full ({source}); free some space, then start the node again, which needs {} MiB",
+        "cannot {operation} {}: the disk is full ({source}); free some space, then start the node again, which needs \
+         {} MiB",
         path.display(), needed_mib(path)
     )]
     DiskFull {
@@ -38,21 +42,24 @@ pub enum StorageError {
         source: io::Error,
     },
     /// The path of the data directory, or a part of it, is a file.
-    #[error("{} is a file, and a data directory is wanted there: choose another data_dir, or move the file away", path.display())]
+    #[error("{} is a file, not a directory: choose another data_dir, or move the file away", path.display())]
     NotADirectory {
         /// The file.
         path: PathBuf,
     },
     /// The directory holds no files of a node.
-    #[error("{} is not a node's data directory: give the path that a node was started with as data_dir", path.display())]
+    #[error(
+        "{} is not a node's data directory: give the path that a node was started with as data_dir",
+        path.display()
+    )]
     NotADataDirectory {
         /// The given path.
         path: PathBuf,
     },
     /// The temporary directory that read-only access to a log needs cannot be created.
     #[error(
-        "cannot create {}, a temporary directory that is needed to read the log: {source}; set TMPDIR to a directory that \
-         can be written to", path.display()
+        "cannot create {}, a temporary directory that is needed to read the log: {source}; set TMPDIR to a directory \
+         that can be written to", path.display()
     )]
     TemporaryDir {
         /// The path of the temporary directory.
@@ -72,7 +79,10 @@ pub enum StorageError {
         by: Holders,
     },
     /// A newer build has written the file.
-    #[error("{} has format {found}, and this aioraft reads formats up to {supported}: upgrade this node", path.display())]
+    #[error(
+        "{} has format {found}, and this aioraft reads formats up to {supported}: upgrade this node",
+        path.display()
+    )]
     NewerFormat {
         /// The file, or the log that holds the record.
         path: PathBuf,
@@ -83,8 +93,8 @@ pub enum StorageError {
     },
     /// Writes that were durable cannot be read (rule D3).
     #[error(
-        "{} has lost acknowledged writes: batch {expected} was durable, and only {found} can be read; restore the file, \
-         or remove this node from the cluster and let a new one take its place", file.display()
+        "{} has lost acknowledged writes: batch {expected} was durable, and only {found} can be read; restore the \
+         file, or remove this node from the cluster and let a new one take its place", file.display()
     )]
     LostTail {
         /// The damaged file, or the directory if a file is missing.
@@ -107,7 +117,7 @@ pub enum StorageError {
     },
     /// The tail guard, which records how much of the log was durable, is missing (rule D3).
     #[error(
-        "{} is missing although the node has run before, so it is unknown whether the log is whole: restore it, or \
+        "{} is missing although the node has run before, so it is unknown if the log is complete: restore it, or \
          remove this node from the cluster and let a new one take its place", path.display()
     )]
     MissingGuard {
@@ -116,8 +126,8 @@ pub enum StorageError {
     },
     /// The entries of a write do not follow the log. Nothing was written.
     #[error(
-        "entry {found} of group {group} does not follow the log, where entry {lowest} to {highest} may come next: this is \
-         an error in aioraft, please report it"
+        "entry {found} of group {group} does not follow the log, where entry {lowest} to {highest} may come next: this \
+         is an error in aioraft, please report it"
     )]
     Gap {
         /// The group.
@@ -131,8 +141,8 @@ pub enum StorageError {
     },
     /// A write would move the log's beginning back, or change the term there. Nothing was written.
     #[error(
-        "the log of group {group} begins after index {} of term {}, and cannot begin after index {} of term {}: this is an \
-         error in aioraft, please report it", have.0, have.1, asked.0, asked.1
+        "the log of group {group} begins after index {} of term {}, and cannot begin after index {} of term {}: this \
+         is an error in aioraft, please report it", have.0, have.1, asked.0, asked.1
     )]
     Truncation {
         /// The group.
@@ -169,7 +179,9 @@ pub enum StorageError {
         first: u64,
     },
     /// A read went beyond the log's last entry.
-    #[error("entry {index} of group {group} is not in the log, which ends at {last}: ask for less")]
+    #[error(
+        "entry {index} of group {group} is not in the log, which ends at {last}: request only entries up to that index"
+    )]
     Unavailable {
         /// The group.
         group: GroupId,
@@ -180,8 +192,8 @@ pub enum StorageError {
     },
     /// A file operation on a snapshot file failed.
     #[error(
-        "cannot {operation} {}: {source}; the log and earlier snapshots are as before: check the disk and its permissions, \
-         and try again", path.display()
+        "cannot {operation} {}: {source}; the log and earlier snapshots are unchanged: check the disk and its \
+         permissions, and try again", path.display()
     )]
     SnapshotFailed {
         /// The file.
@@ -193,8 +205,8 @@ pub enum StorageError {
     },
     /// The disk is full, and a snapshot file could not be written.
     #[error(
-        "cannot {operation} {}: the disk is full ({source}); the log and earlier snapshots are as before: free some space, \
-         and try again", path.display()
+        "cannot {operation} {}: the disk is full ({source}); the log and earlier snapshots are unchanged: free some \
+         space, and try again", path.display()
     )]
     SnapshotDiskFull {
         /// The file.
@@ -220,15 +232,15 @@ pub enum StorageError {
     },
     /// The log's record of its snapshot is damaged, or does not fit the log.
     #[error(
-        "the log's record of its snapshot cannot be used: {detail}; restore the data directory, or remove this node from \
-         the cluster and let a new one take its place"
+        "the log's record of its snapshot cannot be used: {detail}; restore the data directory, or remove this node \
+         from the cluster and let a new one take its place"
     )]
     SnapshotRecord {
         /// The problem.
         detail: String,
     },
     /// An earlier call failed, so the state of the files is unknown.
-    #[error("the log has stopped after an earlier error ({reason}): solve that, then start the node again")]
+    #[error("the log has stopped after an earlier error ({reason}): fix the cause, then start the node again")]
     Failed {
         /// The earlier error.
         reason: String,

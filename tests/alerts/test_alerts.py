@@ -41,13 +41,13 @@ class Prometheus:
     def __init__(self, address: str) -> None:
         self._url = f"http://{address}/api/v1"
 
-    def ask(self, path: str) -> Any:
+    def get(self, path: str) -> Any:
         with urllib.request.urlopen(f"{self._url}/{path}", timeout=5) as answer:
             return json.load(answer)["data"]
 
     def firing(self) -> dict[str, dict[str, str]]:
-        """The labels of the alerts that fire, by their names."""
-        alerts = self.ask("alerts")["alerts"]
+        """Return the labels of each firing alert, by alert name."""
+        alerts = self.get("alerts")["alerts"]
         return {alert["labels"]["alertname"]: alert["labels"] for alert in alerts if alert["state"] == "firing"}
 
     def wait(self, what: str, condition: Callable[[], Any]) -> Any:
@@ -71,9 +71,9 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
     binary = os.environ.get("PROMETHEUS") or shutil.which("prometheus")
     assert binary is not None, "there is no prometheus on PATH: say where it is with PROMETHEUS="
     authority = Authority(tmp_path)
-    members, pages, server = dict(enumerate(addresses[:3], 1)), addresses[3:6], addresses[6]
+    members, metrics_addresses, server = dict(enumerate(addresses[:3], 1)), addresses[3:6], addresses[6]
     (tmp_path / "rules.yaml").write_text(RULES)
-    (tmp_path / "prometheus.yaml").write_text(CONFIGURATION % json.dumps(pages))
+    (tmp_path / "prometheus.yaml").write_text(CONFIGURATION % json.dumps(metrics_addresses))
     with contextlib.ExitStack() as stack:
 
         def start(*arguments: str) -> subprocess.Popen[str]:
@@ -81,17 +81,17 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
             stack.callback(process.kill)
             return process
 
-        def begin(number: int) -> subprocess.Popen[str]:
+        def start_node(number: int) -> subprocess.Popen[str]:
             authority.tls(str(number))
-            port = pages[number - 1].rpartition(":")[2]
+            port = metrics_addresses[number - 1].rpartition(":")[2]
             return start(sys.executable, str(PROGRAM), str(number), json.dumps(members), port, str(tmp_path))
 
-        def tell(node: subprocess.Popen[str], fault: str) -> None:
+        def inject(node: subprocess.Popen[str], fault: str) -> None:
             assert node.stdin is not None
             node.stdin.write(f"{fault}\n")
             node.stdin.flush()
 
-        nodes = {number: begin(number) for number in members}
+        nodes = {number: start_node(number) for number in members}
         start(
             binary,
             f"--config.file={tmp_path}/prometheus.yaml",
@@ -101,36 +101,36 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
         )
         prometheus = Prometheus(server)
 
-        def are_well() -> bool:
-            found = prometheus.ask("query?query=sum(aioraft_voters%7Bstate=%22connected%22%7D)")["result"]
+        def all_voters_connected() -> bool:
+            found = prometheus.get("query?query=sum(aioraft_voters%7Bstate=%22connected%22%7D)")["result"]
             return [one["value"][1] for one in found] == ["9"]
 
-        prometheus.wait("all nodes to be well", are_well)
+        prometheus.wait("all nodes to be well", all_voters_connected)
         time.sleep(10)  # long enough for any alert to fire
-        ours = {
+        not_yet_fired = {
             "RaftNodeIsLost",
             "RaftNodeStandsStill",
             "RaftStateDiffers",
             "RaftDiskFillsUp",
             "RaftCertificateExpires",
         }
-        assert not ours & prometheus.firing().keys()
+        assert not not_yet_fired & prometheus.firing().keys()
 
-        def fires(name: str, **labels: str) -> None:
+        def expect_alert(name: str, **labels: str) -> None:
             found = prometheus.wait(name, lambda: prometheus.firing().get(name))
             assert labels.items() <= found.items()
-            ours.remove(name)
-            assert not ours & prometheus.firing().keys()
+            not_yet_fired.remove(name)
+            assert not not_yet_fired & prometheus.firing().keys()
 
-        tell(nodes[1], "fill the disk")
-        fires("RaftDiskFillsUp", node="1")
+        inject(nodes[1], "fill the disk")
+        expect_alert("RaftDiskFillsUp", node="1")
         authority.tls("2", life=DAY)
-        fires("RaftCertificateExpires", node="2")
-        tell(nodes[2], "stand still")
-        fires("RaftNodeStandsStill", node="2")
+        expect_alert("RaftCertificateExpires", node="2")
+        inject(nodes[2], "stand still")
+        expect_alert("RaftNodeStandsStill", node="2")
         nodes[2].kill()
         nodes[2].wait()
-        fires("RaftNodeIsLost", peer="2")
-        tell(nodes[3], "differ")
-        fires("RaftStateDiffers", cluster="alerts")
-        assert not ours
+        expect_alert("RaftNodeIsLost", peer="2")
+        inject(nodes[3], "differ")
+        expect_alert("RaftStateDiffers", cluster="alerts")
+        assert not not_yet_fired

@@ -66,8 +66,8 @@ async def main() -> None:
     prometheus_client.start_http_server(int(sys.argv[3]), "127.0.0.1")
     async with node:
         working = asyncio.create_task(work(node))
-        while word := (await asyncio.to_thread(sys.stdin.readline)).strip():
-            match word:
+        while fault := (await asyncio.to_thread(sys.stdin.readline)).strip():
+            match fault:
                 case "fill the disk":
                     volume = Volume(free=1 << 30)
                 case "differ":

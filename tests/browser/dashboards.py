@@ -25,7 +25,7 @@ OpenPage: TypeAlias = Callable[..., Page]
 PROGRAM = pathlib.Path(__file__).with_name("shown_node.py")
 CHROMIUM_VARIABLE = "CHROMIUM"
 # Turn off Chromium's own traffic: updates, accounts and first-run setup.
-QUIET = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"]
+QUIET_FLAGS = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"]
 
 
 class Cluster:
@@ -35,7 +35,7 @@ class Cluster:
         self.members = members
         self.urls = urls
         self._arguments = [json.dumps(members), json.dumps(urls), str(folder)]
-        self._processes = {number: self._begin(number) for number in members}
+        self._processes = {number: self._start(number) for number in members}
 
     def page(self, number: int) -> str:
         """Return the URL of a node's dashboard."""
@@ -55,7 +55,7 @@ class Cluster:
                         if leader is not None and self._processes[leader].poll() is None:
                             return leader
             time.sleep(0.05)
-        raise AssertionError("nobody leads")
+        raise AssertionError("there is no leader")
 
     def kill(self, number: int) -> None:
         self._processes[number].kill()
@@ -63,14 +63,14 @@ class Cluster:
 
     def restart(self, number: int) -> None:
         assert self._processes[number].returncode is not None
-        self._processes[number] = self._begin(number)
+        self._processes[number] = self._start(number)
 
-    def end(self) -> None:
+    def kill_all(self) -> None:
         for process in self._processes.values():
             process.kill()
             process.wait(DEADLINE_S)
 
-    def _begin(self, number: int) -> subprocess.Popen[bytes]:
+    def _start(self, number: int) -> subprocess.Popen[bytes]:
         return subprocess.Popen([sys.executable, str(PROGRAM), str(number), *self._arguments])
 
 
@@ -90,7 +90,7 @@ def cluster(tmp_path: pathlib.Path, hosts: dict[int, str]) -> Iterator[Cluster]:
             running.leader()
             yield running
         finally:
-            running.end()
+            running.kill_all()
 
 
 @pytest.fixture(scope="session")
@@ -101,7 +101,9 @@ def browser() -> Iterator[Browser]:
     )
     with sync_playwright() as playwright:
         # Chromium's sandbox does not work as root.
-        running = playwright.chromium.launch(executable_path=chromium, chromium_sandbox=os.geteuid() != 0, args=QUIET)
+        running = playwright.chromium.launch(
+            executable_path=chromium, chromium_sandbox=os.geteuid() != 0, args=QUIET_FLAGS
+        )
         yield running
         running.close()
 

@@ -39,7 +39,7 @@ class Cart(aioraft.StateMachine[int]):
 
 def main() -> None:
     number = int(sys.argv[1])
-    members, urls = ({int(one): place for one, place in json.loads(given).items()} for given in sys.argv[2:4])
+    members, urls = ({int(one): address for one, address in json.loads(given).items()} for given in sys.argv[2:4])
     orders = Counter()
     node = aioraft.Node(
         id=number,
@@ -57,8 +57,8 @@ def main() -> None:
         return web.Response(text=str(await cart.propose(b"bolt")))
 
     async def work(_: web.Application) -> AsyncIterator[None]:
-        works = (lambda: sell(orders), lambda: hold(node), lambda: lead(node))
-        tasks = [asyncio.create_task(again(one)) for one in works]
+        jobs = (lambda: sell(orders), lambda: hold_lock(node), lambda: lead_election(node))
+        tasks = [asyncio.create_task(repeat(one)) for one in jobs]
         yield
         for task in tasks:
             task.cancel()
@@ -73,7 +73,7 @@ def main() -> None:
     web.run_app(app, host=url.hostname, port=url.port, print=None)
 
 
-async def again(work: Callable[[], Awaitable[None]]) -> None:
+async def repeat(work: Callable[[], Awaitable[None]]) -> None:
     """Repeat `work` forever. Ignore Raft errors: tests cause them on purpose by killing nodes."""
     while True:
         with contextlib.suppress(aioraft.RaftError):
@@ -82,18 +82,18 @@ async def again(work: Callable[[], Awaitable[None]]) -> None:
 
 
 async def sell(orders: Counter) -> None:
-    """Some hundred proposals a second."""
+    """Make a few hundred proposals a second."""
     while True:
         await asyncio.gather(*(orders.add() for _ in range(random.randint(1, 8))))
         await asyncio.sleep(random.uniform(0.005, 0.03))
 
 
-async def hold(node: aioraft.Calls[Any]) -> None:
+async def hold_lock(node: aioraft.Calls[Any]) -> None:
     async with node.lock("invoices"):
         await asyncio.sleep(random.uniform(2, 20))
 
 
-async def lead(node: aioraft.Calls[Any]) -> None:
+async def lead_election(node: aioraft.Calls[Any]) -> None:
     async with node.election("scheduler"):
         await asyncio.Event().wait()
 

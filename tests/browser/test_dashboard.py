@@ -20,16 +20,16 @@ if TYPE_CHECKING:
 
 pytest_plugins = ["dashboards"]
 
-NOTICED_MS = 2_000
+UPDATE_DEADLINE_MS = 2_000
 """The page must show a change within this time."""
 DEADLINE_MS = DEADLINE_S * 1000
 HEALTHY = "#nodes .health.well"
 NAMES = {1: "orders-a", 2: "orders-b", 3: "orders-c"}
 """The node names that `shown_node.py` sets."""
-PAPER = "getComputedStyle(document.documentElement).backgroundColor"
+BACKGROUND_COLOUR = "getComputedStyle(document.documentElement).backgroundColor"
 
 
-def test_it_tells_within_two_seconds_that_the_leader_is_killed_and_goes_on_without_its_own_node(
+def test_the_page_shows_a_killed_leader_within_two_seconds_and_outlives_its_own_node(
     cluster: Cluster, open_page: OpenPage
 ) -> None:
     first = cluster.leader()
@@ -46,8 +46,8 @@ def test_it_tells_within_two_seconds_that_the_leader_is_killed_and_goes_on_witho
     expect(page.locator(HEALTHY)).to_have_count(3, timeout=DEADLINE_MS)
 
     cluster.kill(first)
-    expect(headline).not_to_have_text("Healthy: 3 of 3 voters", timeout=NOTICED_MS)
-    expect(page.locator("#nodes .health.bad").first).to_be_visible(timeout=NOTICED_MS)
+    expect(headline).not_to_have_text("Healthy: 3 of 3 voters", timeout=UPDATE_DEADLINE_MS)
+    expect(page.locator("#nodes .health.bad").first).to_be_visible(timeout=UPDATE_DEADLINE_MS)
 
     second = cluster.leader()
     expect(headline).to_have_text("2 of 3 voters: one more failure stops writes", timeout=DEADLINE_MS)
@@ -57,7 +57,7 @@ def test_it_tells_within_two_seconds_that_the_leader_is_killed_and_goes_on_witho
 
     cluster.kill(own)  # the node that served the page
     served = f"{NAMES[own]} (node {own}), which served this page, has not answered"
-    expect(detail).to_contain_text(served, timeout=NOTICED_MS)
+    expect(detail).to_contain_text(served, timeout=UPDATE_DEADLINE_MS)
     expect(headline).to_have_text("No writes: 1 of 3 voters up", timeout=DEADLINE_MS)
     expect(page.locator("#icon")).to_have_attribute("href", "icon-bad.svg")
 
@@ -68,17 +68,17 @@ def test_it_tells_within_two_seconds_that_the_leader_is_killed_and_goes_on_witho
     expect(late.locator("#members tbody tr")).to_have_count(3)
 
     cluster.kill(last)
-    expect(headline).to_have_text("No node answers", timeout=NOTICED_MS)
+    expect(headline).to_have_text("No node answers", timeout=UPDATE_DEADLINE_MS)
     assert hosts == {"127.0.0.1"}
 
 
 @pytest.mark.parametrize("hosts", [{1: "127.0.0.1", 2: "[::1]", 3: "[::1]"}])
-def test_it_reads_from_nodes_with_ipv6_addresses(cluster: Cluster, open_page: OpenPage) -> None:
+def test_the_page_reads_from_nodes_with_ipv6_addresses(cluster: Cluster, open_page: OpenPage) -> None:
     page = open_page(cluster.page(1))
     expect(page.locator("footer")).to_contain_text("orders-b (node 2) and orders-c (node 3)", timeout=DEADLINE_MS)
 
 
-def test_it_shows_what_goes_on(cluster: Cluster, open_page: OpenPage) -> None:
+def test_the_page_shows_locks_rate_and_latency(cluster: Cluster, open_page: OpenPage) -> None:
     page = open_page(cluster.page(1))
     expect(page.locator(HEALTHY)).to_have_count(3, timeout=DEADLINE_MS)
     expect(page.locator("#locks tbody tr")).to_have_count(2, timeout=DEADLINE_MS)
@@ -129,12 +129,12 @@ def test_groups_are_listed_once_there_are_some(cluster: Cluster, open_page: Open
     expect(rows).to_contain_text("ann")
 
 
-def test_hidden_tabs_leave_connections_to_others(cluster: Cluster, open_page: OpenPage) -> None:
+def test_hidden_tabs_free_their_connections(cluster: Cluster, open_page: OpenPage) -> None:
     """A browser opens at most six connections to one address, and each event stream occupies one."""
     first = open_page(cluster.page(1))
     for _ in range(7):
         expect(first.locator(HEALTHY)).to_have_count(3, timeout=DEADLINE_MS)
-        first.evaluate(HIDE)
+        first.evaluate(HIDE_TAB)
         tab = first.context.new_page()
         tab.goto(cluster.page(1), timeout=DEADLINE_MS)
         last, first = first, tab
@@ -145,7 +145,7 @@ def test_hidden_tabs_leave_connections_to_others(cluster: Cluster, open_page: Op
     expect(last).to_have_title(re.compile("^No writes"), timeout=DEADLINE_MS)
 
 
-HIDE = """() => {
+HIDE_TAB = """() => {
   Object.defineProperty(document, "hidden", { get: () => true });
   document.dispatchEvent(new Event("visibilitychange"));
 }"""
@@ -159,7 +159,7 @@ def test_an_old_latency_is_not_shown_as_a_new_one(cluster: Cluster, open_page: O
     expect(page.locator("#latency b").first).to_have_text("\N{EN DASH}", timeout=DEADLINE_MS)
 
 
-def test_a_change_under_way_is_said(cluster: Cluster, open_page: OpenPage) -> None:
+def test_a_pending_membership_change_is_shown(cluster: Cluster, open_page: OpenPage) -> None:
     page = open_page(cluster.page(1))
     expect(page.locator(HEALTHY)).to_have_count(3, timeout=DEADLINE_MS)
     expect(page.locator("#changes")).to_have_text("")
@@ -171,7 +171,7 @@ def test_a_change_under_way_is_said(cluster: Cluster, open_page: OpenPage) -> No
     )
 
 
-def test_nothing_moves_that_has_not_changed(cluster: Cluster, open_page: OpenPage) -> None:
+def test_a_failover_causes_no_layout_shift(cluster: Cluster, open_page: OpenPage) -> None:
     page = open_page(cluster.page(1))
     expect(page.locator("#locks tbody tr")).to_have_count(2, timeout=DEADLINE_MS)
     # The locks of a killed node leave the table, which shifts the layout. So choose a leader that holds no lock.
@@ -196,30 +196,30 @@ def test_nothing_moves_that_has_not_changed(cluster: Cluster, open_page: OpenPag
 
 def test_colours_follow_the_system_unless_chosen(cluster: Cluster, open_page: OpenPage) -> None:
     page = open_page(cluster.page(1), color_scheme="dark")
-    dark = page.evaluate(PAPER)
+    dark = page.evaluate(BACKGROUND_COLOUR)
     page.emulate_media(color_scheme="light")
-    assert page.evaluate(PAPER) != dark
+    assert page.evaluate(BACKGROUND_COLOUR) != dark
     page.keyboard.press("Tab")
     page.keyboard.press("ArrowRight")
     page.keyboard.press("ArrowRight")  # automatic, light, dark
-    assert page.evaluate(PAPER) == dark
+    assert page.evaluate(BACKGROUND_COLOUR) == dark
     page.reload()
-    page.wait_for_function(f"{PAPER} === '{dark}'", timeout=DEADLINE_MS)
+    page.wait_for_function(f"{BACKGROUND_COLOUR} === '{dark}'", timeout=DEADLINE_MS)
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_every_text_can_be_read(cluster: Cluster, open_page: OpenPage, scheme: str) -> None:
+def test_every_text_has_enough_contrast(cluster: Cluster, open_page: OpenPage, scheme: str) -> None:
     """WCAG 2.2, AA: a contrast of 4.5 to 1 for all text, also when the page shows a failure."""
     page = open_page(cluster.page(1), color_scheme=scheme)
     expect(page.locator(HEALTHY)).to_have_count(3, timeout=DEADLINE_MS)
-    assert page.evaluate(FAINT_TEXTS) == []
+    assert page.evaluate(LOW_CONTRAST_TEXTS) == []
     cluster.kill(2)
     cluster.kill(3)
     expect(page.locator("#verdict .bad .headline")).to_contain_text("No writes", timeout=DEADLINE_MS)
-    assert page.evaluate(FAINT_TEXTS) == []
+    assert page.evaluate(LOW_CONTRAST_TEXTS) == []
 
 
-FAINT_TEXTS = """() => {
+LOW_CONTRAST_TEXTS = """() => {
   const canvas = document.createElement("canvas").getContext("2d", { willReadFrequently: true });
   const luminance = (colour) => {
     canvas.fillStyle = colour;

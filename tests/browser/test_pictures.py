@@ -20,7 +20,7 @@ pytest_plugins = ["dashboards"]
 DOCS = pathlib.Path(__file__).parents[2] / "docs"
 PICTURES = {"dashboard": (1120, "light"), "dashboard-dark": (1120, "dark"), "dashboard-narrow": (390, "light")}
 """Each picture's width in CSS pixels, and its colour scheme."""
-PART_OF_THE_HISTORY_MS = 28_000
+PLOT_WAIT_MS = 28_000
 """The time to wait before the leader is killed, and again afterwards. The plots show one minute."""
 BYTES_MAX = 400_000
 
@@ -35,12 +35,12 @@ def test_the_pictures(cluster: Cluster, open_page: OpenPage) -> None:
         for name, (width, scheme) in PICTURES.items()
     }
     page = pages["dashboard"]
-    page.wait_for_timeout(PART_OF_THE_HISTORY_MS)
+    page.wait_for_timeout(PLOT_WAIT_MS)
     leader = cluster.leader()
     cluster.kill(leader)
     cluster.leader()
     cluster.restart(leader)
-    page.wait_for_timeout(PART_OF_THE_HISTORY_MS)
+    page.wait_for_timeout(PLOT_WAIT_MS)
     for name, page in pages.items():
         expect(page.locator("#nodes .health.well")).to_have_count(3, timeout=DEADLINE_S * 1000)
         assert page.evaluate("document.documentElement.scrollWidth") == PICTURES[name][0]

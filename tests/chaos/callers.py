@@ -15,7 +15,7 @@ import clocks
 import network
 from counting_node import Program
 from history import Recorder
-from holders import Notes
+from holders import WorkLog
 from objects import NOTHING, encode, kind
 from schedule import LOCK_TTL_S
 
@@ -27,9 +27,9 @@ OBJECTS = 12
 """The number of objects in use at the same time."""
 PAUSE_S = 0.01
 """The average pause between two calls of one caller."""
-PROBE_S = 20.0
-LOCKS = {"brief": 1, "long": 200}
-"""The most steps of work under each lock. "brief" changes its holder often; "long" is held when a fault occurs."""
+PROBE_TIMEOUT_S = 20.0
+MAX_STEPS_BY_LOCK = {"brief": 1, "long": 200}
+"""The maximum steps of work under each lock. "brief" changes its holder often; "long" is held when a fault occurs."""
 STEP_S = 0.02
 TICK_S = 1.0
 
@@ -39,46 +39,46 @@ class Callers(Program):
 
     def __init__(self, node: aioraft.Calls[int], incarnation: str, seed: str) -> None:
         super().__init__(node, incarnation, seed)
-        self._breaks = ""
-        self._seen: dict[int, int] = {}
-        self._coordinating: list[asyncio.Task[None]] = []
+        self._deliberate_bug = ""
+        self._last_seen: dict[int, int] = {}
+        self._coordination_tasks: list[asyncio.Task[None]] = []
         self._skills |= {"probe": self._probe}
 
     async def _start_load(self, in_flight: int, history: str = "", notes: str = "", breaks: str = "") -> None:
         """Start the callers. `breaks` names a deliberate mistake for them to make, which the checks must find."""
-        self._notes = Notes(pathlib.Path(notes))
+        self._work_log = WorkLog(pathlib.Path(notes))
         self._history = Recorder(pathlib.Path(history))
-        self._breaks = breaks
+        self._deliberate_bug = breaks
         await super()._start_load(in_flight)
-        self._coordinating = [asyncio.create_task(self._hold(name)) for name in LOCKS]
-        self._coordinating.append(asyncio.create_task(self._tick()))
-        for task in self._load + self._coordinating:
+        self._coordination_tasks = [asyncio.create_task(self._lock_loop(name)) for name in MAX_STEPS_BY_LOCK]
+        self._coordination_tasks.append(asyncio.create_task(self._tick_loop()))
+        for task in self._load + self._coordination_tasks:
             task.add_done_callback(self._ended)
 
     async def _stop_load(self) -> int:
-        for task in self._coordinating:
+        for task in self._coordination_tasks:
             task.cancel()
-        await asyncio.gather(*self._coordinating, return_exceptions=True)
+        await asyncio.gather(*self._coordination_tasks, return_exceptions=True)
         return await super()._stop_load()
 
     async def _work(self) -> None:
-        while self._loading and await self._call_somehow():
+        while self._loading and await self._make_random_call():
             await asyncio.sleep(self._random.uniform(0, 2 * PAUSE_S))
 
-    async def _call_somehow(self) -> bool:
+    async def _make_random_call(self) -> bool:
         """Make a random call with a random timeout. Return False once the node or client has stopped."""
         key = clocks.now_ns() // GENERATION_NS * OBJECTS + self._random.randrange(OBJECTS)
-        patience_s = self._random.uniform(0.001, self._random.choice((0.02, 1.0, 1.0, 4.0, 4.0, 15.0)))
-        leaves_after_s = patience_s / 2 if self._random.random() < 0.05 else None
+        timeout_s = self._random.uniform(0.001, self._random.choice((0.02, 1.0, 1.0, 4.0, 4.0, 15.0)))
+        cancel_after_s = timeout_s / 2 if self._random.random() < 0.05 else None
         try:
-            await self._call(key, self._choose(key), patience_s, leaves_after_s)
+            await self._call(key, self._choose_action(key), timeout_s, cancel_after_s)
         except (aioraft.NodeClosedError, aioraft.FatalError):
             return False
         except (aioraft.RaftError, TimeoutError):
             pass
         return True
 
-    def _choose(self, key: int) -> Action:
+    def _choose_action(self, key: int) -> Action:
         if self._random.random() < 1 / 3:
             return ["read"]
         # Each call writes a unique value.
@@ -86,7 +86,7 @@ class Callers(Program):
         value = (start * 1000 + process) * 10_000_000 + self._history.calls
         match kind(key), self._random.randrange(3):
             case "register", 0:
-                return ["cas", self._seen.get(key, NOTHING), value]
+                return ["cas", self._last_seen.get(key, NOTHING), value]
             case "register", _:
                 return ["write", value]
             case "counter", _:
@@ -96,72 +96,72 @@ class Callers(Program):
             case _:
                 return ["push", value]
 
-    async def _call(self, key: int, action: Action, patience_s: float, leaves_after_s: float | None = None) -> None:
+    async def _call(self, key: int, action: Action, timeout_s: float, cancel_after_s: float | None = None) -> None:
         """Make one call and record it. Its exception is recorded and raised again."""
         call = self._history.begin(key, action)
         try:
-            async with asyncio.timeout(leaves_after_s):
+            async with asyncio.timeout(cancel_after_s):
                 if action == ["read"]:
-                    answer = await self._read(key, patience_s)
+                    answer = await self._read(key, timeout_s)
                 else:
                     command = encode(f"{self._incarnation}.{call}", key, action)
-                    answer = await self._change(command, patience_s)
+                    answer = await self._write(command, timeout_s)
         except aioraft.RaftError as error:
-            self._history.end(call, how(error))
+            self._history.end(call, outcome_of(error))
             raise
         except TimeoutError:
             self._history.end(call, "unknown")
             raise
         self._history.answer(call, answer)
-        self._seen = {key: answer if action[0] in ("read", "cas") else action[-1]}
+        self._last_seen = {key: answer if action[0] in ("read", "cas") else action[-1]}
 
-    async def _read(self, key: int, patience_s: float) -> int:
-        question, is_stale = str(key).encode(), self._breaks == "stale-reads"
-        answer: int = await self._node.query(question, stale=is_stale, timeout=patience_s)
+    async def _read(self, key: int, timeout_s: float) -> int:
+        question, is_stale = str(key).encode(), self._deliberate_bug == "stale-reads"
+        answer: int = await self._node.query(question, stale=is_stale, timeout=timeout_s)
         return answer
 
-    async def _change(self, command: bytes, patience_s: float) -> int:
+    async def _write(self, command: bytes, timeout_s: float) -> int:
         try:
-            return await self._node.propose(command, timeout=patience_s)
+            return await self._node.propose(command, timeout=timeout_s)
         except aioraft.OutcomeUnknownError:
-            if self._breaks != "retries":
+            if self._deliberate_bug != "retries":
                 raise
-            return await self._node.propose(command, timeout=PROBE_S)
+            return await self._node.propose(command, timeout=PROBE_TIMEOUT_S)
 
     # Locks and ticks
 
-    async def _hold(self, name: str) -> None:
+    async def _lock_loop(self, name: str) -> None:
         """Work under a lock repeatedly, until the node or client stops."""
         with contextlib.suppress(aioraft.NodeClosedError, aioraft.FatalError):
             while True:
                 with contextlib.suppress(aioraft.LockLostError):
                     async with self._node.lock(name, ttl=LOCK_TTL_S) as grant:
                         try:
-                            for _ in range(self._random.randint(1, LOCKS[name])):
-                                self._notes.works(grant)
+                            for _ in range(self._random.randint(1, MAX_STEPS_BY_LOCK[name])):
+                                self._work_log.record_step(grant)
                                 await asyncio.sleep(STEP_S)
                         finally:
-                            self._notes.ends(grant)
+                            self._work_log.record_end(grant)
 
-    async def _tick(self) -> None:
+    async def _tick_loop(self) -> None:
         """Claim and record the timer's ticks that this process gets."""
         with contextlib.suppress(aioraft.NodeClosedError, aioraft.FatalError):
             async for tick in self._node.every(TICK_S, name="tick", ttl=LOCK_TTL_S):
                 async with tick:
-                    self._notes.ticks(tick)
+                    self._work_log.record_tick(tick)
 
     # At the end
 
     async def _probe(self) -> None:
-        """Change and read every kind of object, which must succeed."""
+        """Change and read one object of each kind. Every call must succeed."""
         newest = clocks.now_ns() // GENERATION_NS * OBJECTS
         actions: list[Action] = [["write", 1], ["add", 1], ["pop"]]
         for key, action in enumerate(actions, start=newest):
-            await self._call(key, action, PROBE_S)
-            await self._call(key, ["read"], PROBE_S)
+            await self._call(key, action, PROBE_TIMEOUT_S)
+            await self._call(key, ["read"], PROBE_TIMEOUT_S)
 
 
-def how(error: aioraft.RaftError) -> Literal["applied", "refused", "unknown"]:
+def outcome_of(error: aioraft.RaftError) -> Literal["applied", "refused", "unknown"]:
     """Return the history's outcome for a call that raised `error`. A failed read counts as refused."""
     match error.outcome:
         case None | aioraft.Outcome.NOT_COMMITTED:
@@ -172,7 +172,7 @@ def how(error: aioraft.RaftError) -> Literal["applied", "refused", "unknown"]:
             return "applied"
 
 
-def live_apart(number: int, seed: str) -> None:
+def set_ip_and_clock_drift(number: int, seed: str) -> None:
     """Give this process its own IP address and a drifting clock. Call it before any other thread starts."""
-    network.live_at(number)
+    network.use_own_ip(number)
     clocks.drift(ahead=random.Random(f"clock {seed}").random() < 0.5)

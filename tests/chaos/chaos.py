@@ -35,9 +35,9 @@ from disks import Disks, build_shim, preload  # noqa: E402
 from faults import CALLERS, Cluster, Faults  # noqa: E402
 from holders import check_holders  # noqa: E402
 from processes import reserved_addresses  # noqa: E402
-from renewals import DISTRUST, Certificates  # noqa: E402
-from schedule import Fault, draw, draw_changes, draw_client_faults, draw_renewals  # noqa: E402
-from verdict import agree, answered, check_calls  # noqa: E402
+from renewals import UNTRUSTED_CERTIFICATE_MESSAGE, Certificates  # noqa: E402
+from schedule import Fault, draw_changes, draw_client_faults, draw_faults, draw_renewals  # noqa: E402
+from verdict import check_calls, count_answered, replicas_agree  # noqa: E402
 
 CLIENTS = 2
 """The number of client processes."""
@@ -54,13 +54,13 @@ SETTINGS = {
     "snapshot_entries": 300,  # a snapshot every few seconds; with the short trail, a node that was down needs one
     "snapshot_trail": 20,
 }
-EXPIRED = "this client's session has expired"
+SESSION_EXPIRED_MESSAGE = "this client's session has expired"
 """A client logs this when it was cut off for so long that its session ended."""
-JUDGE = TESTS.parent / "target/release/examples/sim"
+CHECKER = TESTS.parent / "target/release/examples/sim"
 
 
 class Run:
-    """One run."""
+    """One chaos run: starts the cluster, injects the faults, and checks the results."""
 
     def __init__(self, options: argparse.Namespace, folder: pathlib.Path) -> None:
         self._options = options
@@ -74,38 +74,38 @@ class Run:
     async def run(self) -> list[str]:
         """Run the schedule and the checks, and return the problems found."""
         options = self._options
-        schedule = draw(options.seed, options.seconds, options.nodes, ELECTION_TIMEOUT_S)
+        schedule = draw_faults(options.seed, options.seconds, options.nodes, ELECTION_TIMEOUT_S)
         changes = [] if options.static else draw_changes(options.seed, options.seconds, options.nodes)
-        beside = draw_client_faults(options.seed, options.seconds, options.nodes, CLIENTS)
+        client_faults = draw_client_faults(options.seed, options.seconds, options.nodes, CLIENTS)
         renewals = draw_renewals(options.seed, options.seconds)
-        schedule = sorted(schedule + changes + beside + renewals, key=lambda fault: fault.at_s)
+        schedule = sorted(schedule + changes + client_faults + renewals, key=lambda fault: fault.at_s)
         (self._folder / "schedule").write_text("".join(f"{fault}\n" for fault in schedule))
-        async with self._cluster(newcomers=len(changes)) as (cluster, faults):
+        async with self._cluster(spare_nodes=len(changes)) as (cluster, faults):
             try:
-                await self._disturb(cluster, faults, schedule)
-                reports = await self._recover(cluster)
+                await self._inject_faults(cluster, faults, schedule)
+                reports = await self._wait_for_recovery(cluster)
             except* AssertionError as group:
-                self._problems += _sentences(group)
+                self._problems += _error_messages(group)
             else:
-                self._count(cluster, faults, reports[0])
-            for process in cluster.seats + cluster.gone:
+                self._check_results(cluster, faults, reports[0])
+            for process in cluster.processes + cluster.removed:
                 self._problems += process.faults()
-                if process.said(DISTRUST):
+                if process.said(UNTRUSTED_CERTIFICATE_MESSAGE):
                     self._problems.append(f"a certificate was not trusted: {process.log}")
-        self._judge()
+        self._check_linearizability()
         return self._problems
 
     @contextlib.asynccontextmanager
-    async def _cluster(self, newcomers: int) -> AsyncIterator[tuple[Cluster, Faults]]:
+    async def _cluster(self, spare_nodes: int) -> AsyncIterator[tuple[Cluster, Faults]]:
         nodes = self._options.nodes
-        clients = range(nodes + newcomers + 1, nodes + newcomers + CLIENTS + 1)
+        clients = range(nodes + spare_nodes + 1, nodes + spare_nodes + CLIENTS + 1)
         certificates = Certificates(self._folder / "certificates")
-        with reserved_addresses(nodes + newcomers) as listening:
-            carrying = network.Network(listening, random.Random(f"network {self._options.seed}"), clients)
-            doors = await carrying.start()
+        with reserved_addresses(nodes + spare_nodes) as listening:
+            proxy = network.Network(listening, random.Random(f"network {self._options.seed}"), clients)
+            proxy_addresses = await proxy.start()
             cluster = Cluster(
                 self._folder,
-                doors,
+                proxy_addresses,
                 listening,
                 nodes,
                 clients,
@@ -117,94 +117,101 @@ class Run:
                 breaks=self._options.breaks,
             )
             try:
-                await cluster.begin(cluster.seats)
-                await cluster.ask(cluster.seats, "ready")
-                yield cluster, Faults(cluster, carrying, Disks(self._folder), certificates)
+                await cluster.start_with_load(cluster.processes)
+                await cluster.ask(cluster.processes, "ready")
+                yield cluster, Faults(cluster, proxy, Disks(self._folder), certificates)
             finally:
-                running = [process for process in cluster.seats + cluster.gone + cluster.coming if process.is_running]
+                running = [
+                    process for process in cluster.processes + cluster.removed + cluster.joining if process.is_running
+                ]
                 for process in running:
                     process.send_signal(signal.SIGCONT)
                     process.send_kill()
                 await asyncio.gather(*(process.ended() for process in running))
-                await carrying.close()
+                await proxy.close()
 
-    async def _disturb(self, cluster: Cluster, faults: Faults, schedule: list[Fault]) -> None:
+    async def _inject_faults(self, cluster: Cluster, faults: Faults, schedule: list[Fault]) -> None:
         """Inject all faults, and print a line every minute."""
         began = time.monotonic()
-        bringing = asyncio.create_task(faults.bring(schedule))
+        injecting = asyncio.create_task(faults.inject(schedule))
         next_line_s = 60.0
         try:
-            while not bringing.done():
-                await asyncio.wait([bringing], timeout=1.0)
-                for process in cluster.seats:
+            while not injecting.done():
+                await asyncio.wait([injecting], timeout=1.0)
+                for process in cluster.processes:
                     process.check()
                 if time.monotonic() - began > next_line_s:
-                    say(f"chaos: {next_line_s:.0f} s, {_listed(faults.happened)}")
+                    say(f"chaos: {next_line_s:.0f} s, {_format_counts(faults.counts)}")
                     next_line_s += 60.0
-            await bringing
+            await injecting
         finally:
-            bringing.cancel()
-            await asyncio.wait([bringing])
+            injecting.cancel()
+            await asyncio.wait([injecting])
 
-    async def _recover(self, cluster: Cluster) -> list[dict[str, Any]]:
+    async def _wait_for_recovery(self, cluster: Cluster) -> list[dict[str, Any]]:
         """After the last fault, every process must answer within a deadline, and all replicas must converge."""
         began = time.monotonic()
         try:
             async with asyncio.timeout(RECOVERY_S):
-                await cluster.ask(cluster.seats, "ready")
-                await cluster.ask(cluster.seats, "probe")
+                await cluster.ask(cluster.processes, "ready")
+                await cluster.ask(cluster.processes, "probe")
                 say(f"chaos: recovered {time.monotonic() - began:.1f} s after the last fault")
-                await cluster.ask(cluster.seats, "stop")
-                while not agree(reports := await cluster.ask(cluster.all, "report")):
+                await cluster.ask(cluster.processes, "stop")
+                while not replicas_agree(reports := await cluster.ask(cluster.all, "report")):
                     pass  # commands of abandoned calls are still being applied
         except TimeoutError:
             raise AssertionError(f"the cluster has not recovered {RECOVERY_S:g} s after the last fault") from None
         return reports
 
-    def _count(self, cluster: Cluster, faults: Faults, report: dict[str, Any]) -> None:
-        ends, problems = check_calls(self._histories, report, cluster.killed)
+    def _check_results(self, cluster: Cluster, faults: Faults, report: dict[str, Any]) -> None:
+        outcomes, problems = check_calls(self._histories, report, cluster.killed)
         self._problems += problems
         clients = {process.number for process in cluster.clients}
-        held, problems = check_holders(self._notes, self._options.seconds, clients)
+        lock_counts, problems = check_holders(self._notes, self._options.seconds, clients)
         self._problems += problems
         if report["votes"] != {str(process.number): True for process in cluster.all}:
-            self._problems.append(f"the members are others than they should be: {report['votes']}")
-        if ends["ok"] < ANSWERED_PER_S_MIN * self._options.seconds:
-            self._problems.append(f"only {ends['ok']} calls were answered: this run shows nothing")
-        to_clients = answered(self._histories, clients)
-        if to_clients < ANSWERED_TO_CLIENTS_PER_S_MIN * self._options.seconds or not held["locks held by clients"]:
+            self._problems.append(f"the members are not the expected ones: {report['votes']}")
+        if outcomes["ok"] < ANSWERED_PER_S_MIN * self._options.seconds:
+            self._problems.append(f"only {outcomes['ok']} calls were answered: this run shows nothing")
+        to_clients = count_answered(self._histories, clients)
+        if (
+            to_clients < ANSWERED_TO_CLIENTS_PER_S_MIN * self._options.seconds
+            or not lock_counts["locks held by clients"]
+        ):
             self._problems.append(
-                f"clients had {to_clients} answers, and {held['locks held by clients']} locks: too few"
+                f"clients had {to_clients} answers, and {lock_counts['locks held by clients']} locks: too few"
             )
-        sessions = sum(process.log.read_text().count(EXPIRED) for process in cluster.clients)
+        sessions = sum(process.log.read_text().count(SESSION_EXPIRED_MESSAGE) for process in cluster.clients)
         term = max(newest.term for process in cluster.all for newest in process.leaderships)
         say(
             f"chaos: {self._options.nodes} nodes and {CLIENTS} clients with {CALLERS} callers each, "
-            f"{self._options.seconds:g} s, seed {self._options.seed}: {ends.total():,} calls ({_listed(ends)}; "
-            f"{to_clients:,} of the ok to clients, {sessions} of whose sessions expired), {_listed(held)}, "
-            f"{faults.happened.total()} faults ({_listed(faults.happened)}), "
-            f"{sum(process.starts for process in cluster.all + cluster.gone)} starts, "
+            f"{self._options.seconds:g} s, seed {self._options.seed}: {outcomes.total():,} calls "
+            f"({_format_counts(outcomes)}; "
+            f"{to_clients:,} successful ones by clients, {sessions} expired sessions), "
+            f"{_format_counts(lock_counts)}, "
+            f"{faults.counts.total()} faults ({_format_counts(faults.counts)}), "
+            f"{sum(process.starts for process in cluster.all + cluster.removed)} starts, "
             f"term {term}, log through {report['index']:,}"
         )
 
-    def _judge(self) -> None:
-        judged = subprocess.run(
+    def _check_linearizability(self) -> None:
+        result = subprocess.run(
             [self._options.judge, "judge", *sorted(map(str, self._histories.iterdir()))],
             stdout=subprocess.PIPE,
             text=True,
         )
-        say(judged.stdout.rstrip())
-        if judged.returncode != 0:
+        say(result.stdout.rstrip())
+        if result.returncode != 0:
             self._problems.append("the judge does not accept the history")
 
 
-def _sentences(error: BaseException) -> list[str]:
+def _error_messages(error: BaseException) -> list[str]:
     if isinstance(error, BaseExceptionGroup):
-        return [sentence for inner in error.exceptions for sentence in _sentences(inner)]
+        return [message for inner in error.exceptions for message in _error_messages(inner)]
     return [str(error)]
 
 
-def _listed(counts: dict[str, int]) -> str:
+def _format_counts(counts: dict[str, int]) -> str:
     return ", ".join(f"{count:,} {what}" for what, count in sorted(counts.items()))
 
 
@@ -213,13 +220,13 @@ def say(line: str) -> None:
     sys.stdout.flush()
 
 
-def parsed() -> argparse.Namespace:
+def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--seconds", type=float, default=600.0, help="of faults")
     parser.add_argument("--nodes", type=int, default=3, choices=(3, 5, 7))
     parser.add_argument("--seed", default=str(random.SystemRandom().randrange(10**9)))
     parser.add_argument("--static", action="store_true", help="the members stay what they are")
-    parser.add_argument("--judge", type=pathlib.Path, default=JUDGE, help="the example `sim`, built")
+    parser.add_argument("--judge", type=pathlib.Path, default=CHECKER, help="the example `sim`, built")
     parser.add_argument(
         "--break",
         dest="breaks",
@@ -231,12 +238,12 @@ def parsed() -> argparse.Namespace:
 
 
 def main() -> int:
-    options = parsed()
+    options = parse_arguments()
     if not options.judge.exists():
         say(f"there is no {options.judge}: build it first (`make chaos` does)")
         return 2
-    again = f"make chaos SECONDS={options.seconds:g} NODES={options.nodes} SEED={options.seed}"
-    say(f"chaos: {again}")
+    repeat_command = f"make chaos SECONDS={options.seconds:g} NODES={options.nodes} SEED={options.seed}"
+    say(f"chaos: {repeat_command}")
     folder = pathlib.Path(tempfile.mkdtemp(dir=pathlib.Path.cwd(), prefix=".chaos-"))
     os.environ |= preload(build_shim(folder), folder)
     os.environ["LD_PRELOAD"] += f":{network.prepare(folder)}"
@@ -249,7 +256,8 @@ def main() -> int:
         say(f"chaos: {problem}")
     if problems:
         say(
-            f"FAILED: {len(problems)} problems; logs, histories and the schedule of faults are in {folder}; again with: {again}"
+            f"FAILED: {len(problems)} problems; logs, histories and the schedule of faults are in {folder}; "
+            f"again with: {repeat_command}"
         )
         return 1
     shutil.rmtree(folder)

@@ -11,7 +11,7 @@ TESTS = pathlib.Path(__file__).parents[1]
 sys.path[:0] = [str(TESTS / "python/support"), str(TESTS / "soak")]
 
 import aioraft  # noqa: E402
-from callers import Callers, live_apart  # noqa: E402
+from callers import Callers, set_ip_and_clock_drift  # noqa: E402
 from counting_node import configured, given, read_questions  # noqa: E402
 
 SESSION_TTL_S = 5.0
@@ -27,6 +27,6 @@ async def main(*, members: dict[int, str], incarnation: str, seed: str, **settin
 
 if __name__ == "__main__":
     settings = given()
-    live_apart(settings.pop("number"), settings["seed"])
+    set_ip_and_clock_drift(settings.pop("number"), settings["seed"])
     del settings["data_dir"]  # a client stores nothing
     asyncio.run(main(**settings))

@@ -11,12 +11,12 @@ TESTS = pathlib.Path(__file__).parents[1]
 sys.path[:0] = [str(TESTS / "python/support"), str(TESTS / "soak")]
 
 import aioraft  # noqa: E402
-from callers import Callers, live_apart  # noqa: E402
+from callers import Callers, set_ip_and_clock_drift  # noqa: E402
 from counting_node import given, main  # noqa: E402
 from objects import Objects  # noqa: E402
 
 
-class Served(Callers):
+class NodeCallers(Callers):
     """The callers in a node's process, which can also change the members."""
 
     _node: aioraft.Node[int]
@@ -46,5 +46,5 @@ class Served(Callers):
 
 if __name__ == "__main__":
     settings = given()
-    live_apart(settings["number"], settings["seed"])
-    asyncio.run(main(Served, Objects(), **settings))
+    set_ip_and_clock_drift(settings["number"], settings["seed"])
+    asyncio.run(main(NodeCallers, Objects(), **settings))

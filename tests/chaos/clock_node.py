@@ -15,13 +15,13 @@ import aioraft
 import clocks
 from aioraft.coordination import Grant
 from counting_node import Counts, Replica, run
-from holders import Notes
-from network import live_at
+from holders import WorkLog
+from network import use_own_ip
 
 LOCK_TTL_S = 1.0
 
 
-class Stamps(Counts):
+class Timestamps(Counts):
     """Returns the timestamp that the leader gave each command."""
 
     def apply(self, entry: aioraft.Entry) -> int:
@@ -43,25 +43,25 @@ class Holder(Replica):
 
     async def _hold(self, notes: str) -> None:
         """Return when this node has the lock, and has begun to work."""
-        self._notes = Notes(pathlib.Path(notes) / self._incarnation)
+        self._work_log = WorkLog(pathlib.Path(notes) / self._incarnation)
         granted: asyncio.Future[Grant] = asyncio.get_running_loop().create_future()
-        self._spawn(self._hold_on(granted))
+        self._spawn(self._hold_until_lost(granted))
         self._grant = await granted
         await self._work_once()
 
-    async def _hold_on(self, granted: asyncio.Future[Grant]) -> None:
+    async def _hold_until_lost(self, granted: asyncio.Future[Grant]) -> None:
         with contextlib.suppress(aioraft.LockLostError):
             async with self._node.lock("one", ttl=LOCK_TTL_S) as grant:
                 granted.set_result(grant)
                 await asyncio.Event().wait()
 
     async def _work_once(self) -> None:
-        self._notes.works(self._grant)
+        self._work_log.record_step(self._grant)
 
 
 if __name__ == "__main__":
     number = json.loads(sys.argv[1])["number"]
-    live_at(number)
+    use_own_ip(number)
     if number == 1:
         clocks.drift(ahead=False)
-    run(Holder, Stamps())
+    run(Holder, Timestamps())

@@ -19,9 +19,9 @@ _shim: ctypes.CDLL | None = None
 """Set in a process whose clocks drift."""
 
 
-def prepare(folder: pathlib.Path, share: float = DRIFT, *, slewed: bool = False) -> str:
+def prepare(folder: pathlib.Path, fraction: float = DRIFT, *, slewed: bool = False) -> str:
     """Return the value of `VARIABLE` that makes `drift` use this fraction. `slewed` imitates an NTP client."""
-    return f"{share} {int(slewed)} {compile_shim('clock_shim', folder)}"
+    return f"{fraction} {int(slewed)} {compile_shim('clock_shim', folder)}"
 
 
 def drift(*, ahead: bool) -> None:
@@ -30,12 +30,12 @@ def drift(*, ahead: bool) -> None:
     If the kernel forbids patching the code that it maps into processes, this prints a warning and changes nothing.
     """
     global _shim
-    share, slewed, library = os.environ[VARIABLE].split(maxsplit=2)
+    fraction, slewed, library = os.environ[VARIABLE].split(maxsplit=2)
     shim = ctypes.CDLL(library)
     shim.true_ns.restype = ctypes.c_int64
-    failed = shim.drift(ctypes.c_double(float(share) if ahead else -float(share)), int(slewed))
-    if failed:
-        sys.stderr.write(f"the clocks of this process cannot be changed, and stay true: {os.strerror(failed)}\n")
+    error_number = shim.drift(ctypes.c_double(float(fraction) if ahead else -float(fraction)), int(slewed))
+    if error_number:
+        sys.stderr.write(f"the clocks of this process cannot be changed, and stay true: {os.strerror(error_number)}\n")
     else:
         _shim = shim
 

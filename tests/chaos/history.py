@@ -32,9 +32,9 @@ class Recorder:
         """Record a call's answer."""
         self._write(call, "ok", answer)
 
-    def end(self, call: int, how: Literal["applied", "refused", "unknown"]) -> None:
+    def end(self, call: int, outcome: Literal["applied", "refused", "unknown"]) -> None:
         """Record that a call ended without an answer."""
-        self._write(call, how)
+        self._write(call, outcome)
 
     def _write(self, call: int, what: str, *rest: Any) -> None:
         words = [call, what, now_ns(), *("-" if word == NOTHING else word for word in rest)]

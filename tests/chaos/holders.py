@@ -1,7 +1,7 @@
 """Records what processes did under locks and at timer ticks, and checks that they excluded each other.
 
-A process that was frozen, or whose loop was blocked, may have lost its lock to another one. It is allowed one more
-step: `Grant.lost` must be true by then, and the next `await` must end the lock's body.
+A process that was frozen, or whose loop was blocked, may have lost its lock to another process. It is allowed one
+more step: `Grant.lost` must be true by then, and the next `await` must end the lock's body.
 """
 
 from __future__ import annotations
@@ -25,25 +25,25 @@ TICKS_PER_S_MIN = 0.05
 """Both minimums are low: no lock is granted without a majority, or until a frozen holder's lease has expired."""
 
 
-class Notes:
+class WorkLog:
     """Records the work of one process. Lines are not buffered, so SIGKILL loses none."""
 
     def __init__(self, path: pathlib.Path) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o644)
 
-    def works(self, grant: Grant) -> None:
+    def record_step(self, grant: Grant) -> None:
         """Record a step of work under a lock."""
-        self._write_under("works", grant)
+        self._write_lock_event("works", grant)
 
-    def ends(self, grant: Grant) -> None:
+    def record_end(self, grant: Grant) -> None:
         """Record the end of the work under a lock."""
-        self._write_under("ends", grant)
+        self._write_lock_event("ends", grant)
 
-    def ticks(self, tick: Tick) -> None:
-        """This process has claimed a tick."""
+    def record_tick(self, tick: Tick) -> None:
+        """Record that this process has claimed a tick."""
         self._write("ticks", tick.scheduled, tick.token)
 
-    def _write_under(self, what: str, grant: Grant) -> None:
+    def _write_lock_event(self, what: str, grant: Grant) -> None:
         now = now_ns()  # read first: if another process had the lock by then, `lost` must be true
         self._write(what, grant.name, grant.token, now, grant.lost)
 
@@ -75,20 +75,22 @@ def check_holders(
                     ticks.append((scheduled, token))
                 case _:
                     raise ValueError(f"{path}: {line!r} is no note")
-    held = {(name, token): int(by.split(".")[0]) for name, taken in steps.items() for _, token, by, _ in taken}
+    held = {
+        (name, token): int(by.split(".")[0]) for name, lock_steps in steps.items() for _, token, by, _ in lock_steps
+    }
     counts["locks held"] = len(held)
     counts["locks held by clients"] = sum(number in clients for number in held.values())
     counts["ticks"] = len(ticks)
-    problems = [problem for name, taken in steps.items() for problem in _out_of_turn(name, taken)]
-    for (one, token), (later, greater) in itertools.pairwise(sorted(ticks)):
-        if one == later or token >= greater:
-            problems.append(f"tick {one} was claimed with token {token}, and tick {later} with {greater}")
+    problems = [problem for name, lock_steps in steps.items() for problem in _find_lock_violations(name, lock_steps)]
+    for (one, token), (later, later_token) in itertools.pairwise(sorted(ticks)):
+        if one == later or token >= later_token:
+            problems.append(f"tick {one} was claimed with token {token}, and tick {later} with {later_token}")
     if counts["locks held"] < HELD_PER_S_MIN * seconds or counts["ticks"] < TICKS_PER_S_MIN * seconds:
         problems.append(f"only {counts['locks held']} locks were held, and {counts['ticks']} ticks claimed")
     return counts, problems
 
 
-def _out_of_turn(name: str, steps: list[Step]) -> list[str]:
+def _find_lock_violations(name: str, steps: list[Step]) -> list[str]:
     """Return the violations of this rule: a step uses the greatest token so far, and no two processes share one."""
     problems = []
     newest, holder = 0, ""

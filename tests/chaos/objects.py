@@ -31,7 +31,7 @@ def encode(name: str, key: int, action: list[Any]) -> bytes:
 
 
 class Objects(Counts):
-    """All objects of one replica, and which calls have reached them."""
+    """All objects of one replica, and the set of calls that were applied to them."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -47,9 +47,9 @@ class Objects(Counts):
             self.doubled.append(name)
         self.last_index = entry.index
         self._sequence.add(entry)
-        return self._act(key, action)
+        return self._apply_action(key, action)
 
-    def _act(self, key: int, action: list[Any]) -> int:
+    def _apply_action(self, key: int, action: list[Any]) -> int:
         match action:
             case ["write", new]:
                 before = self.read(key)
@@ -69,7 +69,7 @@ class Objects(Counts):
             case ["pop"]:
                 return self._queues[key].popleft() if self._queues[key] else NOTHING
             case _:
-                raise ValueError(f"an object of this program does no such thing: {action}")
+                raise ValueError(f"an object of this program has no such operation: {action}")
 
     def query(self, question: bytes) -> int:
         """Read the object with this key."""
@@ -86,10 +86,10 @@ class Objects(Counts):
                 return self._queues[key][0] if self._queues[key] else NOTHING
 
     def snapshot(self) -> Iterator[bytes]:
-        place = [self.last_index, self._sequence.length, self._sequence.chain.hex()]
+        position = [self.last_index, self._sequence.length, self._sequence.chain.hex()]
         # Serialise before the first `yield`, so that entries applied later are not included.
         state, calls = json.dumps(self._state()).encode(), json.dumps([self.applied.dump(), self.doubled]).encode()
-        yield json.dumps(place).encode()
+        yield json.dumps(position).encode()
         yield state
         yield calls
 

@@ -1,4 +1,4 @@
-"""Certificates that are renewed under load, and with them the CA that signs them, in the steps of docs/security.md."""
+"""Renews the certificates and their CA under load, in the steps that docs/security.md describes."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from certificates import Authority
 from schedule import CERTIFICATES
 
-DISTRUST = "is not from a CA that"
+UNTRUSTED_CERTIFICATE_MESSAGE = "is not from a CA that"
 """What both sides log when one does not trust the other's certificate."""
 
 
 class Certificates:
-    """The files of all nodes and clients; several of them share one certificate."""
+    """The TLS files of all nodes and clients. Several processes share one certificate."""
 
     def __init__(self, folder: pathlib.Path) -> None:
         self._folder = folder
         # The keys never change, and each file is replaced atomically: a starting process always finds matching files.
         self._keys = {name: ec.generate_private_key(ec.SECP256R1()) for name in CERTIFICATES}
-        self._renewals = self._renewing()
+        self._renewals = self._renewal_steps()
         for _ in CERTIFICATES:
             self.renew()
 
@@ -40,18 +40,18 @@ class Certificates:
     def _files(self, name: str) -> dict[str, str]:
         return {what: str(self._folder / f"{name}.{what}") for what in ("cert", "key", "ca")}
 
-    def _renewing(self) -> Iterator[None]:
+    def _renewal_steps(self) -> Iterator[None]:
         authorities = (self._authority(number) for number in itertools.count(1))
         signing = next(authorities)
         while True:
             successor = next(authorities)
-            for signs, trusted in (
+            for issuer, trusted in (
                 (signing, [signing]),
                 (signing, [signing, successor]),
                 (successor, [signing, successor]),
             ):
                 for name in CERTIFICATES:
-                    self._write(name, signs, trusted)
+                    self._write(name, issuer, trusted)
                     yield
             signing = successor
 
@@ -61,8 +61,8 @@ class Certificates:
         return Authority(folder, folder.name)
 
     def _write(self, name: str, signing: Authority, trusted: list[Authority]) -> None:
-        made = signing.tls(name, role=name.split("-")[0], key=self._keys[name])
+        issued = signing.tls(name, role=name.split("-")[0], key=self._keys[name])
         ca = signing.folder / f"{name}.ca"
         ca.write_bytes(b"".join(authority.file.read_bytes() for authority in trusted))
-        for file, made_file in zip(self._files(name).values(), (made.cert, made.key, ca), strict=True):
-            pathlib.Path(str(made_file)).replace(file)
+        for file, new_file in zip(self._files(name).values(), (issued.cert, issued.key, ca), strict=True):
+            pathlib.Path(str(new_file)).replace(file)

@@ -21,14 +21,14 @@ KINDS = (
     "slow disk",
     "failed disk",
 )
-KINDS_AT_ONCE = 4
+KINDS_PER_PHASE = 4
 LOCK_TTL_S = 2.0
-"""So short that a lock is lost while its node is frozen, blocked or cut off."""
-CHANGES = ("replaced", "removed", "demoted")
+"""Short enough that a lock is lost while its node is frozen, blocked or cut off."""
+MEMBERSHIP_KINDS = ("replaced", "removed", "demoted")
 """Membership changes: a node is replaced, at once or after a while, or a voter is a learner for a while."""
 CLIENT_KINDS = ("client killed", "client closed", "client frozen", "client blocked", "client cut off")
-"""Faults of clients. A client that is cut off loses one node after the other."""
-CLIENT_STARTS_S = 3.0
+"""Faults of clients. A client is cut off from one node after the other."""
+CLIENT_RESTART_S = 3.0
 """The time that a client gets to restart. It would miss a fault that came earlier."""
 CERTIFICATES = ("peer-0", "peer-1", "peer-2", "client")
 """Renewing all of these, one after the other, is one step. Replacing a CA takes three steps."""
@@ -43,7 +43,7 @@ may begin with the certificates of one step and end after the next step.
 class Fault:
     """One fault. Its kind decides which fields are used.
 
-    Nodes are named by their seats (see `faults.Cluster`), and clients by the seats after those of the nodes.
+    Nodes are identified by their slots (see `faults.Cluster`), and clients by the slots after those of the nodes.
     """
 
     at_s: float
@@ -52,82 +52,82 @@ class Fault:
     """How long it lasts, or how long a process stays down."""
     nodes: tuple[int, ...] = ()
     """The victims. A network fault affects all traffic to and from them."""
-    ways: tuple[tuple[int, int], ...] = ()
+    links: tuple[tuple[int, int], ...] = ()
     delay_s: float = 0.0
-    """The delay of the traffic on `ways`, or of each fsync."""
+    """The delay of the traffic on `links`, or of each fsync."""
     breaks: bool = False
-    """Whether the connections on `ways` are broken at the end of the fault."""
+    """Whether the connections on `links` are broken at the end of the fault."""
 
     def __str__(self) -> str:
         nodes = ", ".join("the leader" if node == LEADER else f"node {node}" for node in self.nodes)
-        ways = " ".join(f"{one}>{other}" for one, other in self.ways)
+        links = " ".join(f"{one}>{other}" for one, other in self.links)
         delay = f", {self.delay_s * 1000:.0f} ms" if self.delay_s else ""
         end = ", then broken" if self.breaks else ""
         if self.kind == RENEWAL:
             return f"{self.at_s:6.1f} s  {self.kind}"
-        return f"{self.at_s:6.1f} s  {self.kind}: {nodes or ways} for {self.seconds:.1f} s{delay}{end}"
+        return f"{self.at_s:6.1f} s  {self.kind}: {nodes or links} for {self.seconds:.1f} s{delay}{end}"
 
 
-def draw(seed: str, seconds: float, nodes: int, election_timeout_s: float) -> list[Fault]:
+def draw_faults(seed: str, seconds: float, nodes: int, election_timeout_s: float) -> list[Fault]:
     """Return the faults of a run, in phases with pauses between them. Each phase has a few kinds and its own rate."""
-    chance = random.Random(f"faults {seed}")
-    drawing = _Drawing(chance, tuple(range(1, nodes + 1)), election_timeout_s)
+    rng = random.Random(f"faults {seed}")
+    generator = _FaultGenerator(rng, tuple(range(1, nodes + 1)), election_timeout_s)
     faults: list[Fault] = []
     deck: list[str] = []
     at_s = 1.0
     while at_s < seconds:
-        end_s = at_s + chance.uniform(4.0, 10.0)
-        every_s = chance.choice((0.4, 0.8, 1.5))
-        if len(deck) < KINDS_AT_ONCE:  # each kind once, before any comes again
-            deck += chance.sample(KINDS, len(KINDS))
-        kinds, deck = deck[:KINDS_AT_ONCE], deck[KINDS_AT_ONCE:]
+        end_s = at_s + rng.uniform(4.0, 10.0)
+        every_s = rng.choice((0.4, 0.8, 1.5))
+        if len(deck) < KINDS_PER_PHASE:  # each kind once, before any comes again
+            deck += rng.sample(KINDS, len(KINDS))
+        kinds, deck = deck[:KINDS_PER_PHASE], deck[KINDS_PER_PHASE:]
         for count, kind in enumerate(itertools.cycle(kinds)):
-            if at_s >= seconds or (at_s >= end_s and count >= KINDS_AT_ONCE):
+            if at_s >= seconds or (at_s >= end_s and count >= KINDS_PER_PHASE):
                 break
-            fault = drawing.fault(at_s, kind)
+            fault = generator.fault(at_s, kind)
             faults.append(dataclasses.replace(fault, seconds=min(fault.seconds, seconds - at_s)))
-            at_s += chance.uniform(0.0, 2 * every_s)
-        at_s = max(at_s, end_s) + chance.uniform(1.0, 2.0)
+            at_s += rng.uniform(0.0, 2 * every_s)
+        at_s = max(at_s, end_s) + rng.uniform(1.0, 2.0)
     return faults
 
 
 def draw_changes(seed: str, seconds: float, nodes: int) -> list[Fault]:
     """Return the membership changes of a run. The other faults of the seed do not depend on them."""
-    chance = random.Random(f"members {seed}")
+    rng = random.Random(f"members {seed}")
     changes: list[Fault] = []
     deck: list[str] = []
-    at_s = chance.uniform(1.0, 3.0)
+    at_s = rng.uniform(1.0, 3.0)
     while at_s < seconds:
-        deck = deck or chance.sample(CHANGES, len(CHANGES))
-        seat = LEADER if chance.random() < 0.3 else chance.randrange(1, nodes + 1)
-        lasts_s = min(chance.uniform(0.0, 3.0), seconds - at_s)
-        changes.append(Fault(at_s, deck.pop(), lasts_s, (seat,)))
-        at_s += chance.uniform(2.0, 8.0)
+        deck = deck or rng.sample(MEMBERSHIP_KINDS, len(MEMBERSHIP_KINDS))
+        slot = LEADER if rng.random() < 0.3 else rng.randrange(1, nodes + 1)
+        duration_s = min(rng.uniform(0.0, 3.0), seconds - at_s)
+        changes.append(Fault(at_s, deck.pop(), duration_s, (slot,)))
+        at_s += rng.uniform(2.0, 8.0)
     return changes
 
 
 def draw_client_faults(seed: str, seconds: float, nodes: int, clients: int) -> list[Fault]:
     """Return the clients' faults, one at a time for each client. The other faults do not depend on them."""
-    chance = random.Random(f"clients {seed}")
+    rng = random.Random(f"clients {seed}")
     faults: list[Fault] = []
     deck: list[str] = []
-    at_s = chance.uniform(1.0, 3.0)
-    free_s = dict.fromkeys(range(nodes + 1, nodes + clients + 1), at_s)
+    at_s = rng.uniform(1.0, 3.0)
+    available_at_s = dict.fromkeys(range(nodes + 1, nodes + clients + 1), at_s)
     while True:
-        client = min(free_s, key=free_s.__getitem__)
-        at_s = max(at_s, free_s[client])
+        client = min(available_at_s, key=available_at_s.__getitem__)
+        at_s = max(at_s, available_at_s[client])
         if at_s >= seconds:
             break
-        deck = deck or chance.sample(CLIENT_KINDS, len(CLIENT_KINDS))
+        deck = deck or rng.sample(CLIENT_KINDS, len(CLIENT_KINDS))
         match deck.pop():
             case "client cut off":
-                faults += _cut_off(chance, at_s, client, nodes)
+                faults += _cut_off(rng, at_s, client, nodes)
             case "client frozen" | "client blocked" as kind:
-                faults.append(Fault(at_s, kind, chance.uniform(0.5, 3.0) * LOCK_TTL_S, (client,)))
+                faults.append(Fault(at_s, kind, rng.uniform(0.5, 3.0) * LOCK_TTL_S, (client,)))
             case kind:
-                faults.append(Fault(at_s, kind, chance.uniform(0.0, 2.0), (client,)))
-        free_s[client] = faults[-1].at_s + faults[-1].seconds + CLIENT_STARTS_S
-        at_s += chance.uniform(1.0, 4.0)
+                faults.append(Fault(at_s, kind, rng.uniform(0.0, 2.0), (client,)))
+        available_at_s[client] = faults[-1].at_s + faults[-1].seconds + CLIENT_RESTART_S
+        at_s += rng.uniform(1.0, 4.0)
     return [
         dataclasses.replace(fault, seconds=min(fault.seconds, seconds - fault.at_s))
         for fault in faults
@@ -135,68 +135,68 @@ def draw_client_faults(seed: str, seconds: float, nodes: int, clients: int) -> l
     ]
 
 
-def _cut_off(chance: random.Random, at_s: float, client: int, nodes: int) -> list[Fault]:
+def _cut_off(rng: random.Random, at_s: float, client: int, nodes: int) -> list[Fault]:
     """Cut a client off from one node after the other, and finally from all nodes, including new ones."""
-    every_s = chance.uniform(0.5, 4.0)
-    alone_s = at_s + (nodes - 1) * every_s
-    end_s = alone_s + chance.uniform(1.0, 12.0)
+    every_s = rng.uniform(0.5, 4.0)
+    isolated_at_s = at_s + (nodes - 1) * every_s
+    end_s = isolated_at_s + rng.uniform(1.0, 12.0)
     cuts = []
-    for count, node in enumerate(chance.sample(range(1, nodes + 1), nodes - 1)):
+    for count, node in enumerate(rng.sample(range(1, nodes + 1), nodes - 1)):
         start_s = at_s + count * every_s
-        cuts.append(Fault(start_s, "client cut off", end_s - start_s, ways=((client, node), (node, client))))
+        cuts.append(Fault(start_s, "client cut off", end_s - start_s, links=((client, node), (node, client))))
     # Break its connections, so that its node notices at once and does not keep its session alive.
-    cuts.append(Fault(alone_s, "broken", 0.0, (client,), breaks=True))
-    cuts.append(Fault(alone_s, "client cut off", end_s - alone_s, (client,)))
+    cuts.append(Fault(isolated_at_s, "broken", 0.0, (client,), breaks=True))
+    cuts.append(Fault(isolated_at_s, "client cut off", end_s - isolated_at_s, (client,)))
     return cuts
 
 
 def draw_renewals(seed: str, seconds: float) -> list[Fault]:
     """Return the times of the certificate renewals, which continue for the whole run."""
-    chance = random.Random(f"certificates {seed}")
+    rng = random.Random(f"certificates {seed}")
     renewals = []
-    at_s = chance.uniform(0.0, 1.0)
+    at_s = rng.uniform(0.0, 1.0)
     while at_s < seconds:
         renewals.append(Fault(at_s, RENEWAL, 0.0))
         is_step_over = len(renewals) % len(CERTIFICATES) == 0
-        at_s += chance.uniform(0.0, 1.0) + RENEWAL_PAUSE_S * is_step_over
+        at_s += rng.uniform(0.0, 1.0) + RENEWAL_PAUSE_S * is_step_over
     return renewals
 
 
-class _Drawing:
-    def __init__(self, chance: random.Random, nodes: tuple[int, ...], election_timeout_s: float) -> None:
-        self._random = chance
+class _FaultGenerator:
+    def __init__(self, rng: random.Random, nodes: tuple[int, ...], election_timeout_s: float) -> None:
+        self._random = rng
         self._nodes = nodes
-        self._ways = tuple(itertools.permutations(nodes, 2))
+        self._links = tuple(itertools.permutations(nodes, 2))
         self._election_timeout_s = election_timeout_s
 
     def fault(self, at_s: float, kind: str) -> Fault:
-        chance = self._random
+        rng = self._random
         match kind:
             case "killed":
-                return Fault(at_s, kind, chance.uniform(0.0, 3.0), self._victims())
+                return Fault(at_s, kind, rng.uniform(0.0, 3.0), self._victims())
             case "closed":
-                return Fault(at_s, kind, chance.uniform(0.0, 2.0), self._victims()[:1])
+                return Fault(at_s, kind, rng.uniform(0.0, 2.0), self._victims()[:1])
             case "frozen":
                 # A follower waits for up to twice the election timeout.
-                return Fault(at_s, kind, chance.uniform(2.0, 6.0) * self._election_timeout_s, self._victims())
+                return Fault(at_s, kind, rng.uniform(2.0, 6.0) * self._election_timeout_s, self._victims())
             case "blocked":
-                return Fault(at_s, kind, chance.uniform(1.0, 2.0) * LOCK_TTL_S, self._victims())
+                return Fault(at_s, kind, rng.uniform(1.0, 2.0) * LOCK_TTL_S, self._victims())
             case "partitioned":
-                return Fault(at_s, kind, chance.uniform(1.0, 6.0), ways=self._parted(), breaks=chance.random() < 0.3)
+                return Fault(at_s, kind, rng.uniform(1.0, 6.0), links=self._partition(), breaks=rng.random() < 0.3)
             case "cut one way":
-                return Fault(at_s, kind, chance.uniform(1.0, 6.0), ways=self._one_way(), breaks=chance.random() < 0.3)
+                return Fault(at_s, kind, rng.uniform(1.0, 6.0), links=self._one_way_cut(), breaks=rng.random() < 0.3)
             case "stalled":
-                return Fault(at_s, kind, chance.uniform(0.1, 1.0), ways=self._some_ways())
+                return Fault(at_s, kind, rng.uniform(0.1, 1.0), links=self._some_links())
             case "delayed":
-                delay_s = chance.uniform(0.01, 0.4)
-                return Fault(at_s, kind, chance.uniform(1.0, 5.0), ways=self._some_ways(), delay_s=delay_s)
+                delay_s = rng.uniform(0.01, 0.4)
+                return Fault(at_s, kind, rng.uniform(1.0, 5.0), links=self._some_links(), delay_s=delay_s)
             case "broken":
-                return Fault(at_s, kind, 0.0, ways=self._some_ways(), breaks=True)
+                return Fault(at_s, kind, 0.0, links=self._some_links(), breaks=True)
             case "slow disk":
-                delay_s = chance.choice((0.02, 0.1, 0.5))
-                return Fault(at_s, kind, chance.uniform(1.0, 5.0), self._victims(), delay_s=delay_s)
+                delay_s = rng.choice((0.02, 0.1, 0.5))
+                return Fault(at_s, kind, rng.uniform(1.0, 5.0), self._victims(), delay_s=delay_s)
             case _:
-                return Fault(at_s, kind, chance.uniform(1.0, 3.0), self._victims()[:1])
+                return Fault(at_s, kind, rng.uniform(1.0, 3.0), self._victims()[:1])
 
     def _victims(self) -> tuple[int, ...]:
         """Usually one node, often the leader; sometimes several nodes, or all."""
@@ -205,8 +205,8 @@ class _Drawing:
             return (LEADER,)
         return tuple(self._random.sample(self._nodes, count))
 
-    def _parted(self) -> tuple[tuple[int, int], ...]:
-        """A partition: two groups; two groups with one node that reaches both; one pair of nodes; or all nodes."""
+    def _partition(self) -> tuple[tuple[int, int], ...]:
+        """A partition: two groups; two groups with one node that reaches both; one pair; or each node alone."""
         nodes = self._random.sample(self._nodes, len(self._nodes))
         at = self._random.randrange(1, len(nodes))
         match self._random.choice(("groups", "groups", "bridge", "pair", "all")):
@@ -219,29 +219,29 @@ class _Drawing:
                 groups = [nodes[:1], nodes[1:2]]
             case _:
                 groups = [[node] for node in nodes]
-        parted = [
+        cut_links = [
             (one, other) for group in groups for one in group for rest in groups if rest is not group for other in rest
         ]
-        return tuple(sorted(parted))
+        return tuple(sorted(cut_links))
 
-    def _one_way(self) -> tuple[tuple[int, int], ...]:
-        """A one-way cut: all traffic from a node; all traffic to it; a single way; or random ways."""
+    def _one_way_cut(self) -> tuple[tuple[int, int], ...]:
+        """A one-way cut: all traffic from a node; all traffic to it; a single link; or random links."""
         node = self._random.choice(self._nodes)
         match self._random.choice(("mute", "deaf", "single", "any")):
             case "mute":
-                return tuple(way for way in self._ways if way[0] == node)
+                return tuple(link for link in self._links if link[0] == node)
             case "deaf":
-                return tuple(way for way in self._ways if way[1] == node)
+                return tuple(link for link in self._links if link[1] == node)
             case "single":
-                return (self._random.choice(self._ways),)
+                return (self._random.choice(self._links),)
             case _:
-                return self._any_ways()
+                return self._random_links()
 
-    def _some_ways(self) -> tuple[tuple[int, int], ...]:
-        """The ways to and from one node, random ways, or all ways."""
+    def _some_links(self) -> tuple[tuple[int, int], ...]:
+        """The links to and from one node, random links, or all links."""
         node = self._random.choice(self._nodes)
-        around = tuple(way for way in self._ways if node in way)
-        return self._random.choice((around, self._any_ways(), self._ways))
+        of_node = tuple(link for link in self._links if node in link)
+        return self._random.choice((of_node, self._random_links(), self._links))
 
-    def _any_ways(self) -> tuple[tuple[int, int], ...]:
-        return tuple(sorted(self._random.sample(self._ways, self._random.randrange(1, len(self._ways)))))
+    def _random_links(self) -> tuple[tuple[int, int], ...]:
+        return tuple(sorted(self._random.sample(self._links, self._random.randrange(1, len(self._links)))))

@@ -21,27 +21,27 @@ from holders import check_holders
 from ledger import Ledger
 from network import Network, host_of
 from objects import NOTHING
-from renewals import DISTRUST, Certificates
+from renewals import UNTRUSTED_CERTIFICATE_MESSAGE, Certificates
 from schedule import (
     CERTIFICATES,
-    CHANGES,
     CLIENT_KINDS,
     KINDS,
     LOCK_TTL_S,
-    draw,
+    MEMBERSHIP_KINDS,
     draw_changes,
     draw_client_faults,
+    draw_faults,
     draw_renewals,
 )
 from test_tls import REFUSALS
-from verdict import agree, check_calls
+from verdict import check_calls, replicas_agree
 
 DEADLINE_S = 10.0
 SECONDS = 40.0
 """A schedule of this length contains every kind of fault."""
-STEPS = 3
+CA_ROTATION_STEPS = 3
 """The number of steps in which a CA is replaced."""
-LENIENT_SEED = "8053"
+MILD_SEED = "8053"
 """A seed whose faults leave most of eight seconds for work: two kills of the leader, fsyncs of 20 ms, stalls and broken
 connections.
 """
@@ -51,12 +51,12 @@ A = "1.1"
 
 @pytest.mark.parametrize(
     ("breaks", "found"),
-    [("stale-reads", "behaves as no such object can"), ("retries", "calls are applied twice: ")],
+    [("stale-reads", "has a non-linearizable history"), ("retries", "calls are applied twice: ")],
 )
-def test_a_run_with_clients_that_do_it_wrong_fails(tmp_path: pathlib.Path, breaks: str, found: str) -> None:
+def test_a_run_with_deliberately_buggy_callers_fails(tmp_path: pathlib.Path, breaks: str, found: str) -> None:
     program = pathlib.Path(__file__).with_name("chaos.py")
     broken = subprocess.run(
-        [sys.executable, program, "--seconds", "8", "--seed", LENIENT_SEED, "--static", "--break", breaks],
+        [sys.executable, program, "--seconds", "8", "--seed", MILD_SEED, "--static", "--break", breaks],
         cwd=tmp_path,
         stdout=subprocess.PIPE,
         text=True,
@@ -65,14 +65,14 @@ def test_a_run_with_clients_that_do_it_wrong_fails(tmp_path: pathlib.Path, break
     assert broken.returncode == 1
     assert found in broken.stdout
     assert "chaos: recovered" in broken.stdout, "all else is as it should be"
-    assert f"again with: make chaos SECONDS=8 NODES=3 SEED={LENIENT_SEED}" in broken.stdout
+    assert f"again with: make chaos SECONDS=8 NODES=3 SEED={MILD_SEED}" in broken.stdout
 
 
 # The other checks
 
 
 def write_history(folder: pathlib.Path, *ends: str) -> None:
-    """One call for each of `ends`, all of them writes."""
+    """Write a history with one write call for each outcome in `ends`."""
     recorder = Recorder(folder / A)
     for end in ends:
         call = recorder.begin(0, ["write", 5])
@@ -105,11 +105,11 @@ def report(*applied: str, doubled: tuple[str, ...] = ()) -> dict[str, Any]:
         (["none"], report(), f"1 calls are without an end, though nobody killed their process: {A}.0"),
     ],
 )
-def test_what_became_of_the_calls_is_compared_with_what_was_applied(
-    tmp_path: pathlib.Path, ends: list[str], said: dict[str, Any], problem: str | None
+def test_call_outcomes_are_compared_with_the_applied_commands(
+    tmp_path: pathlib.Path, ends: list[str], replica_report: dict[str, Any], problem: str | None
 ) -> None:
     write_history(tmp_path, *ends)
-    counts, problems = check_calls(tmp_path, said, killed=set())
+    counts, problems = check_calls(tmp_path, replica_report, killed=set())
     assert problems == ([] if problem is None else [problem])
     assert counts.total() == len(ends)
 
@@ -124,11 +124,11 @@ def test_calls_of_a_killed_process_may_have_no_end(tmp_path: pathlib.Path) -> No
 
 def test_replicas_that_differ_are_found() -> None:
     one = {"index": 5, "digest": "x", "applied": {}}
-    assert agree([one, one])
-    assert not agree([one, one | {"index": 6, "digest": "y"}])
+    assert replicas_agree([one, one])
+    assert not replicas_agree([one, one | {"index": 6, "digest": "y"}])
     for other in ({"digest": "y"}, {"applied": {"1.1": "03"}}):
         with pytest.raises(AssertionError, match="the replicas differ at index 5"):
-            agree([one, one | other])
+            replicas_agree([one, one | other])
 
 
 def works(token: int, at_ns: int, *, name: str = "one", lost: bool = False) -> list[Any]:
@@ -169,7 +169,7 @@ def ends(token: int, at_ns: int, *, lost: bool = False) -> list[Any]:
         ),
     ],
 )
-def test_work_out_of_turn_is_found_and_ticks_claimed_twice(
+def test_lock_violations_and_ticks_claimed_twice_are_found(
     tmp_path: pathlib.Path, notes: dict[str, list[Any]], problem: str | None
 ) -> None:
     for process, lines in notes.items():
@@ -177,7 +177,7 @@ def test_work_out_of_turn_is_found_and_ticks_claimed_twice(
     assert check_holders(tmp_path, 0)[1] == ([] if problem is None else [problem])
 
 
-def test_a_run_in_which_nobody_had_a_lock_shows_nothing(tmp_path: pathlib.Path) -> None:
+def test_a_run_in_which_no_lock_was_held_fails(tmp_path: pathlib.Path) -> None:
     assert check_holders(tmp_path, SECONDS)[1] == ["only 0 locks were held, and 0 ticks claimed"]
 
 
@@ -185,33 +185,33 @@ def test_a_run_in_which_nobody_had_a_lock_shows_nothing(tmp_path: pathlib.Path) 
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_a_seed_decides_the_schedule_which_holds_faults_of_all_kinds(nodes: int) -> None:
+def test_the_fault_schedule_is_deterministic_and_has_every_kind(nodes: int) -> None:
     for seed in map(str, range(50)):
-        faults = draw(seed, SECONDS, nodes, ELECTION_TIMEOUT_S)
-        assert faults == draw(seed, SECONDS, nodes, ELECTION_TIMEOUT_S)
+        faults = draw_faults(seed, SECONDS, nodes, ELECTION_TIMEOUT_S)
+        assert faults == draw_faults(seed, SECONDS, nodes, ELECTION_TIMEOUT_S)
         assert {fault.kind for fault in faults} == set(KINDS)
         for one, other in itertools.pairwise(faults):
             assert one.at_s <= other.at_s
         for fault in faults:
             assert fault.at_s + fault.seconds <= SECONDS
-            assert fault.nodes or fault.ways, fault
+            assert fault.nodes or fault.links, fault
             if fault.kind == "frozen":  # long enough for the others to elect, unless the run ends
                 assert fault.seconds >= 2 * ELECTION_TIMEOUT_S or fault.at_s + fault.seconds == SECONDS
             if fault.kind == "blocked":  # long enough to lose a lock, unless the run ends
                 assert fault.seconds >= LOCK_TTL_S or fault.at_s + fault.seconds == SECONDS
-    assert draw("1", SECONDS, nodes, ELECTION_TIMEOUT_S) != draw("2", SECONDS, nodes, ELECTION_TIMEOUT_S)
+    assert draw_faults("1", SECONDS, nodes, ELECTION_TIMEOUT_S) != draw_faults("2", SECONDS, nodes, ELECTION_TIMEOUT_S)
 
 
-def test_a_seed_decides_what_happens_to_the_members_which_is_everything() -> None:
+def test_membership_changes_are_deterministic_and_have_every_kind() -> None:
     for seed in map(str, range(50)):
         changes = draw_changes(seed, SECONDS, 3)
         assert changes == draw_changes(seed, SECONDS, 3)
-        assert {change.kind for change in changes} == set(CHANGES)
+        assert {change.kind for change in changes} == set(MEMBERSHIP_KINDS)
         assert all(change.at_s + change.seconds <= SECONDS and change.nodes for change in changes)
     assert draw_changes("1", SECONDS, 3) != draw_changes("2", SECONDS, 3)
 
 
-def test_a_seed_decides_what_happens_to_the_clients_which_is_everything() -> None:
+def test_client_faults_are_deterministic_and_have_every_kind() -> None:
     nodes, clients = 3, 2
     for seed in map(str, range(50)):
         faults = draw_client_faults(seed, SECONDS, nodes, clients)
@@ -219,7 +219,7 @@ def test_a_seed_decides_what_happens_to_the_clients_which_is_everything() -> Non
         assert {fault.kind for fault in faults} == {*CLIENT_KINDS, "broken"}
         assert all(fault.at_s + fault.seconds <= SECONDS for fault in faults)
         for fault in faults:
-            assert all(nodes < client <= nodes + clients for client in (*fault.nodes, *map(max, fault.ways)))
+            assert all(nodes < client <= nodes + clients for client in (*fault.nodes, *map(max, fault.links)))
         alone = [fault for fault in faults if fault.kind == "client cut off" and fault.nodes]
         assert alone, "in the end it is cut off from all"
 
@@ -228,15 +228,15 @@ def test_all_certificates_and_their_ca_are_renewed_in_every_run() -> None:
     for seed in map(str, range(50)):
         renewals = draw_renewals(seed, SECONDS)
         assert renewals == draw_renewals(seed, SECONDS)
-        assert len(renewals) >= STEPS * len(CERTIFICATES)
+        assert len(renewals) >= CA_ROTATION_STEPS * len(CERTIFICATES)
 
 
-def test_certificates_of_two_steps_are_trusted_by_each_other_and_in_the_end_the_ca_is_another_one(
+def test_all_certificates_stay_trusted_while_the_ca_is_replaced(
     tmp_path: pathlib.Path,
 ) -> None:
     certificates = Certificates(tmp_path)
     issuers = []
-    for _ in range(2 * STEPS):
+    for _ in range(2 * CA_ROTATION_STEPS):
         for _ in CERTIFICATES:
             owners = [read_tls(files) for files in (*map(certificates.of_node, (1, 2, 3)), certificates.of_client())]
             for (issuer, _), (_, trusted) in itertools.product(owners, repeat=2):
@@ -248,7 +248,7 @@ def test_certificates_of_two_steps_are_trusted_by_each_other_and_in_the_end_the_
 
 
 def test_a_certificate_that_is_refused_would_be_found_in_the_logs_of_both_sides() -> None:
-    assert all(DISTRUST in logged for logged in REFUSALS["another CA"])
+    assert all(UNTRUSTED_CERTIFICATE_MESSAGE in logged for logged in REFUSALS["another CA"])
 
 
 def read_tls(files: dict[str, str]) -> tuple[str, list[str]]:
@@ -259,23 +259,23 @@ def read_tls(files: dict[str, str]) -> tuple[str, list[str]]:
 
 
 @pytest.mark.asyncio
-async def test_a_way_that_is_held_holds_back_what_goes_that_way_and_loses_nothing() -> None:
-    async with asyncio.timeout(DEADLINE_S), echoing() as address:
+async def test_a_blocked_link_buffers_its_traffic_and_loses_nothing() -> None:
+    async with asyncio.timeout(DEADLINE_S), echo_server() as address:
         network = Network({1: "nowhere:1", 2: address}, random.Random(1))
-        doors = await network.start()
-        host, port = doors[2].split(":")
+        proxy_addresses = await network.start()
+        host, port = proxy_addresses[2].split(":")
         reader, writer = await asyncio.open_connection(host, int(port), local_addr=(host_of(1), 0))
         writer.write(b"a")
         assert await reader.readexactly(1) == b"a"
-        for way in ((1, 2), (2, 1)):
-            with network.ways[way].held():
+        for link in ((1, 2), (2, 1)):
+            with network.links[link].blocked():
                 writer.write(b"b")
                 with pytest.raises(TimeoutError):
                     await asyncio.wait_for(reader.readexactly(1), 0.1)
             assert await reader.readexactly(1) == b"b"
-        assert all(way.is_clear for way in network.ways.values())
+        assert all(link.is_clear for link in network.links.values())
 
-        with network.ways[2, 1].held():
+        with network.links[2, 1].blocked():
             network.break_connections([(1, 2)])
             with contextlib.suppress(ConnectionError):
                 assert await reader.read() == b""
@@ -284,13 +284,13 @@ async def test_a_way_that_is_held_holds_back_what_goes_that_way_and_loses_nothin
 
 
 @contextlib.asynccontextmanager
-async def echoing() -> Any:
+async def echo_server() -> Any:
     """Run an echo server in place of a node, and yield its address."""
 
     async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError):
-            while heard := await reader.read(1000):
-                writer.write(heard)
+            while data := await reader.read(1000):
+                writer.write(data)
         writer.transport.abort()
 
     server = await asyncio.start_server(echo, "127.0.0.1", 0)

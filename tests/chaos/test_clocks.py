@@ -36,10 +36,10 @@ def _each_process_has_a_host(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyP
 @pytest.fixture(autouse=True)
 def _clocks_can_be_changed(tmp_path: pathlib.Path) -> None:
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), clocks.VARIABLE: clocks.prepare(tmp_path)}
-    tried = [sys.executable, "-c", "import clocks; clocks.drift(ahead=True)"]
-    said = subprocess.run(tried, env=environment, check=True, capture_output=True, text=True, timeout=60).stderr
-    if said:
-        pytest.skip(said.strip())
+    command = [sys.executable, "-c", "import clocks; clocks.drift(ahead=True)"]
+    stderr = subprocess.run(command, env=environment, check=True, capture_output=True, text=True, timeout=60).stderr
+    if stderr:
+        pytest.skip(stderr.strip())
 
 
 @contextlib.asynccontextmanager
@@ -76,18 +76,18 @@ async def test_a_slow_clock_is_slow_for_python_and_for_the_core(
 @pytest.mark.parametrize(
     ("share", "slewed", "is_found"), [(clocks.DRIFT, False, False), (TOO_SLOW, False, True), (SLEWED, True, False)]
 )
-async def test_two_work_at_once_if_a_clock_is_slower_than_a_lock_allows(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, share: float, slewed: bool, is_found: bool
+async def test_two_holders_overlap_if_a_clock_is_slower_than_locks_tolerate(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, fraction: float, slewed: bool, is_found: bool
 ) -> None:
-    monkeypatch.setenv(clocks.VARIABLE, clocks.prepare(tmp_path, share, slewed=slewed))
+    monkeypatch.setenv(clocks.VARIABLE, clocks.prepare(tmp_path, fraction, slewed=slewed))
     notes = tmp_path / "notes"
     notes.mkdir()
     async with holders(tmp_path, 3) as (processes, network), contextlib.AsyncExitStack() as cut:
         slow, other, _ = processes.all
         await slow.ask("hold", notes=str(notes))
-        for way in network.ways:
-            if slow.number in way:
-                cut.enter_context(network.ways[way].held())
+        for link in network.links:
+            if slow.number in link:
+                cut.enter_context(network.links[link].blocked())
         await other.ask("hold", notes=str(notes))
         await slow.ask("work")
     _, problems = check_holders(notes, 0)

@@ -10,10 +10,10 @@ from typing import Any
 import history
 from ledger import Ledger
 
-SHOWN = 10
+MAX_CALLS_SHOWN = 10
 
 
-def agree(reports: Iterable[dict[str, Any]]) -> bool:
+def replicas_agree(reports: Iterable[dict[str, Any]]) -> bool:
     """Return whether all replicas are at the same index. Raises if two at the same index differ."""
     digests = collections.defaultdict(set)
     for report in reports:
@@ -23,7 +23,7 @@ def agree(reports: Iterable[dict[str, Any]]) -> bool:
     return len(digests) == 1
 
 
-def answered(histories: pathlib.Path, processes: Container[int]) -> int:
+def count_answered(histories: pathlib.Path, processes: Container[int]) -> int:
     """Count the calls that were answered in the processes with these numbers."""
     paths = [path for path in histories.iterdir() if int(path.name.split(".")[0]) in processes]
     return sum(call.end == "ok" for path in paths for call in history.read(path).values())
@@ -36,15 +36,15 @@ def check_calls(
 
     `killed` are the incarnations (names of history files) whose last calls may have no end.
     """
-    ends: collections.Counter[str] = collections.Counter()
+    outcomes: collections.Counter[str] = collections.Counter()
     known, acknowledged, refused = Ledger(), Ledger(), Ledger()
-    unended: list[str] = []
+    unfinished: list[str] = []
     for path in sorted(histories.iterdir()):
         for number, call in history.read(path).items():
             name = f"{path.name}.{number}"
-            ends[call.end or "unended"] += 1
+            outcomes[call.end or "unended"] += 1
             if call.end is None and path.name not in killed:
-                unended.append(name)
+                unfinished.append(name)
             if call.is_read:
                 continue
             known.add(name)
@@ -53,13 +53,15 @@ def check_calls(
             elif call.end == "refused":
                 refused.add(name)
     applied = Ledger.load(report["applied"])
-    wrong = {
+    violations = {
         "acknowledged and lost": acknowledged - applied,
         "refused and applied": refused & applied,
         "applied twice": report["doubled"],
         "applied and never asked for": applied - known,
-        "without an end, though nobody killed their process": unended,
+        "without an end, though nobody killed their process": unfinished,
     }
-    return ends, [
-        f"{len(calls)} calls are {what}: {', '.join(calls[:SHOWN])}" for what, calls in wrong.items() if calls
+    return outcomes, [
+        f"{len(calls)} calls are {what}: {', '.join(calls[:MAX_CALLS_SHOWN])}"
+        for what, calls in violations.items()
+        if calls
     ]

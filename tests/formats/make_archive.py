@@ -57,8 +57,8 @@ def node(data_dir: pathlib.Path, stock: Stock) -> aioraft.Node[int]:
 async def fill(data_dir: pathlib.Path, *shops: str, replicas: int | None = None) -> dict[str, object]:
     """Start the node twice, with a snapshot in between; return what is in the directory then.
 
-    Each of the shops is a group. The directory has format 1 without groups, and format 2 with some. With `replicas`, its
-    snapshot has the groups' placement.
+    Each shop is a group. The directory has format 1 without groups, and format 2 with groups. With `replicas`, its
+    snapshot contains the groups' placement.
     """
     async with node(data_dir, Stock()) as first:
         for number in range(10):
@@ -87,7 +87,7 @@ async def fill(data_dir: pathlib.Path, *shops: str, replicas: int | None = None)
 
 
 async def fill_shop(shop: aioraft.Group[Stock]) -> int:
-    """Return the index of the group's snapshot."""
+    """Propose commands to the group, with a snapshot in between. Return the snapshot's index."""
     for number in range(10):
         await shop.propose(json.dumps(["saw", number]).encode())
     snapshot_index = await shop.snapshot()
@@ -98,7 +98,7 @@ async def fill_shop(shop: aioraft.Group[Stock]) -> int:
 async def back_up(home: pathlib.Path, *shops: str) -> dict[str, object]:
     """Write a backup; return what is in it.
 
-    Without shops it has format 1, in which it is a copy of a snapshot file, and format 2 with some.
+    Without shops, the backup has format 1: a copy of a snapshot file. With shops, it has format 2.
     """
     stock = Stock()
     async with node(home / "node", stock) as running:
@@ -131,10 +131,10 @@ def main() -> None:
         (pathlib.Path(home) / "expected.json").write_text(json.dumps(expected, indent=2) + "\n")
         with tarfile.open(archive, "x:gz", format=tarfile.GNU_FORMAT) as tar:
             for name in (content, "expected.json"):
-                tar.add(pathlib.Path(home) / name, name, filter=anonymous)
+                tar.add(pathlib.Path(home) / name, name, filter=strip_owner)
 
 
-def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
+def strip_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
     """Remove the file's owner and group."""
     member.uid = member.gid = 0
     member.uname = member.gname = ""

@@ -27,10 +27,10 @@ from processes import DEADLINE_S, FAULT, reserved_addresses
 
 HERE = pathlib.Path(__file__).parent
 EXAMPLES = HERE.parents[1] / "examples"
-PATIENCE_S = 4 * DEADLINE_S
+LONG_DEADLINE_S = 4 * DEADLINE_S
 """A long deadline, because several interpreters load a framework at the same time."""
 
-pytestmark = pytest.mark.timeout(4 * PATIENCE_S)
+pytestmark = pytest.mark.timeout(4 * LONG_DEADLINE_S)
 
 
 @pytest.fixture
@@ -49,9 +49,9 @@ def running(folder: pathlib.Path, node: aioraft.sync.Node[Never], *command: str)
     """Run `python -m COMMAND` during the `with` block, then check that it exits cleanly."""
     environment = {"NODES": node.address, "PYTHONPATH": f"{HERE}:{EXAMPLES}"}
     log = folder / f"{len(list(folder.iterdir()))}.log"
-    with log.open("wb") as written:
+    with log.open("wb") as log_file:
         process = subprocess.Popen(
-            [sys.executable, "-m", *command], cwd=folder, env=os.environ | environment, stdout=written, stderr=written
+            [sys.executable, "-m", *command], cwd=folder, env=os.environ | environment, stdout=log_file, stderr=log_file
         )
     try:
         yield process
@@ -65,8 +65,8 @@ def running(folder: pathlib.Path, node: aioraft.sync.Node[Never], *command: str)
     assert not FAULT.search(text)
 
 
-def until(condition: Callable[[], bool], what: str) -> None:
-    end = time.monotonic() + PATIENCE_S
+def wait_until(condition: Callable[[], bool], what: str) -> None:
+    end = time.monotonic() + LONG_DEADLINE_S
     while not condition():
         assert time.monotonic() < end, what
         time.sleep(0.02)
@@ -88,7 +88,7 @@ def test_django_under_gunicorn_with_preload(tmp_path: pathlib.Path, node: aioraf
                     return bool(count(0))
                 return False
 
-            until(is_up, "it serves")
+            wait_until(is_up, "it serves")
             found = list(threads.map(count, range(100)))
             assert sorted(one["added"] for one in found) == list(range(2, 102))
             assert len({one["worker"] for one in found}) > 1
@@ -108,13 +108,13 @@ def test_what_django_expects_of_a_cache(node: aioraft.sync.Node[Never], monkeypa
     assert not cache.touch("spam", -1)
     assert cache.add("tries", 0, 60)
     assert cache.incr("tries") == 1
-    until(lambda: cache.get("tries") is None, "a number that was added to still expires")
+    wait_until(lambda: cache.get("tries") is None, "a number that was added to still expires")
 
 
 def test_celery_beats_in_one_of_three_processes(tmp_path: pathlib.Path, node: aioraft.sync.Node[Never]) -> None:
     beats = node.object(List[int], "beats")
 
-    def runs() -> list[int]:
+    def beat_pids() -> list[int]:
         """Return the ids of the processes that have run the beat, in order."""
         return [process for process, _ in itertools.groupby(beats.items())]
 
@@ -122,12 +122,12 @@ def test_celery_beats_in_one_of_three_processes(tmp_path: pathlib.Path, node: ai
     with contextlib.ExitStack() as stack:
         processes = {one.pid: one for one in (stack.enter_context(running(tmp_path, node, *beat)) for _ in range(3))}
         for turn, end in enumerate((signal.SIGKILL, signal.SIGTERM), start=1):
-            until(lambda turn=turn: len(runs()) == turn, "another one beats")  # type: ignore[misc]
+            wait_until(lambda turn=turn: len(beat_pids()) == turn, "another one beats")  # type: ignore[misc]
             before = beats.size()
-            until(lambda before=before: beats.size() > before + 5, "it goes on")  # type: ignore[misc]
-            assert len(runs()) == turn, "one at a time"
-            leader = processes[runs()[-1]]
+            wait_until(lambda before=before: beats.size() > before + 5, "it goes on")  # type: ignore[misc]
+            assert len(beat_pids()) == turn, "one at a time"
+            leader = processes[beat_pids()[-1]]
             leader.send_signal(end)
             assert leader.wait(DEADLINE_S) in (0, -signal.SIGKILL)
-        until(lambda: len(runs()) == 3, "the last one beats")
-        assert sorted(runs()) == sorted(processes)
+        wait_until(lambda: len(beat_pids()) == 3, "the last one beats")
+        assert sorted(beat_pids()) == sorted(processes)

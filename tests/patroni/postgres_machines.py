@@ -24,11 +24,11 @@ from processes import reserved_addresses
 T = TypeVar("T")
 
 DEADLINE_S: Final = 400.0
-"""Generous: these steps take PostgreSQL a few seconds on an idle machine."""
-ADDRESSES: Final = ("raft", "clients", "rest", "postgres")
+"""The limit for any wait. It is generous: on an idle machine, PostgreSQL needs a few seconds for each step."""
+ADDRESS_KINDS: Final = ("raft", "clients", "rest", "postgres")
 DISK_MIB: Final = 256
 TTL_S: Final = 20
-"""The least that Patroni allows."""
+"""The shortest `ttl` of the leader key that Patroni allows."""
 BINARIES: Final = pathlib.Path(os.environ.get("POSTGRES_BIN", "/usr/lib/postgresql/15/bin"))
 NOBODY: Final = pwd.getpwnam("nobody")
 AS_NOBODY: Final = (
@@ -43,7 +43,7 @@ few PIDs.
 """
 PATRONI: Final = pathlib.Path(sys.executable).with_name("aioraft-patroni")
 USERS: Final = {name: {"username": name, "password": f"{name}'s"} for name in ("superuser", "replication", "rewind")}
-SHARED: Final = {
+DCS_SETTINGS: Final = {
     "ttl": TTL_S,
     "loop_wait": 2,
     "retry_timeout": 5,
@@ -81,7 +81,7 @@ class Machine:
             server = shlex.join([etcd, *self._etcd_options(number, addresses)])
             self._command = ["sh", "-c", f"{server} & exec {PATRONI.with_name('patroni')} {self._settings}"]
         self._settings.write_text(json.dumps(settings))
-        self.give_disk()
+        self.mount_disk()
 
     def _configuration(self, number: int, addresses: dict[str, dict[int, str]]) -> dict[str, Any]:
         raft = addresses["raft"]
@@ -95,7 +95,10 @@ class Machine:
                 "partner_addrs": [address for other, address in raft.items() if other != number],
                 "password": "a password of the machines",
             },
-            "bootstrap": {"dcs": SHARED, "initdb": [{"encoding": "UTF8"}, "data-checksums", {"wal-segsize": "1"}]},
+            "bootstrap": {
+                "dcs": DCS_SETTINGS,
+                "initdb": [{"encoding": "UTF8"}, "data-checksums", {"wal-segsize": "1"}],
+            },
             "postgresql": {
                 "listen": self.postgres,
                 "connect_address": self.postgres,
@@ -120,14 +123,14 @@ class Machine:
             *(f"--listen-client-urls={clients}", f"--advertise-client-urls={clients}"),
         ]
 
-    def give_disk(self) -> None:
+    def mount_disk(self) -> None:
         """Mount an empty disk."""
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m,mode=777", "disk", self.disk], check=True)
         (self.disk / "raft").mkdir(mode=0o777)
 
     def lose_disk(self) -> None:
         subprocess.run(["umount", self.disk], check=True)
-        self.give_disk()
+        self.mount_disk()
 
     def fill_disk(self) -> None:
         """Fill the disk to the last byte."""
@@ -141,20 +144,20 @@ class Machine:
         (self.disk / "ballast").unlink()
 
     def start(self) -> None:
-        """Start Patroni, which does the rest."""
+        """Start Patroni, which starts PostgreSQL."""
         last_pid = str(random.SystemRandom().randrange(1000, 30_000))
         command = [*AS_NOBODY, *WITH_OTHER_PIDS, last_pid, *self._command]
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(command, cwd=self.disk, stdout=log, stderr=log)
 
     def kill(self) -> None:
-        """End all of its processes at once."""
+        """Kill all processes of this machine at once."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
             self._process = None
 
-    def ask(self, path: str) -> Any:
+    def get(self, path: str) -> Any:
         """Return the answer of Patroni's REST API, or None if the request fails."""
         try:
             with urllib.request.urlopen(f"http://{self.rest}/{path}", timeout=5) as answer:
@@ -164,7 +167,7 @@ class Machine:
 
 
 class Machines:
-    """All three, and one cluster of PostgreSQL on them."""
+    """The three machines, which run one PostgreSQL cluster."""
 
     def __init__(self, folder: pathlib.Path, addresses: dict[str, dict[int, str]], etcd: str | None) -> None:
         self.all = [Machine(number, folder, addresses, etcd) for number in addresses["raft"]]
@@ -172,18 +175,18 @@ class Machines:
     def state(self) -> dict[str, tuple[str, str]]:
         """Return each member's role and state, as reported by the first machine that answers."""
         for machine in self.all:
-            if found := machine.ask("cluster"):
+            if found := machine.get("cluster"):
                 return {one["name"]: (one["role"], one["state"]) for one in found["members"]}
         return {}
 
     def primary(self) -> Machine:
         """Wait until a machine is the primary, and return it."""
-        return wait("a primary", lambda: next((one for one in self.all if one.ask("primary")), None), self.state)
+        return wait("a primary", lambda: next((one for one in self.all if one.get("primary")), None), self.state)
 
-    def wait_until_whole(self) -> None:
+    def wait_until_healthy(self) -> None:
         """Wait until there is a leader and two streaming standbys, one of them synchronous."""
-        whole = [("leader", "running"), ("replica", "streaming"), ("sync_standby", "streaming")]
-        wait("a whole cluster", lambda: sorted(self.state().values()) == whole, self.state)
+        healthy = [("leader", "running"), ("replica", "streaming"), ("sync_standby", "streaming")]
+        wait("a whole cluster", lambda: sorted(self.state().values()) == healthy, self.state)
 
     def rows(self, machine: Machine, last: int) -> set[int]:
         """Wait until a machine has the row `last`, and return all its rows."""
@@ -212,14 +215,14 @@ class Machines:
 
 
 class Writer:
-    """Inserts row after row, and notes which of them PostgreSQL has acknowledged, and when."""
+    """Inserts rows continuously, and records which of them PostgreSQL has acknowledged, and when."""
 
     def __init__(self, machines: Machines) -> None:
         self._machines = machines
-        self._ending = threading.Event()
+        self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._write, daemon=True)
         self.acknowledged: list[int] = []
-        self.pause_s = 0.0
+        self.longest_pause_s = 0.0
         """The longest time between two acknowledgements."""
         self.failures = 0
 
@@ -230,7 +233,7 @@ class Writer:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._ending.set()
+        self._stopping.set()
         self._thread.join()
 
     def wait_for_more(self) -> None:
@@ -245,17 +248,20 @@ class Writer:
 
     def _write(self) -> None:
         number, last_at = 0, time.monotonic()
-        while not self._ending.is_set():
+        while not self._stopping.is_set():
             try:
                 with contextlib.closing(self._machines.connect()) as connection, connection.cursor() as cursor:
-                    while not self._ending.wait(0.01):
+                    while not self._stopping.wait(0.01):
                         number += 1
                         cursor.execute("INSERT INTO sold VALUES (%s, %s)", [number, os.urandom(500).hex()])
                         self.acknowledged.append(number)
-                        self.pause_s, last_at = max(self.pause_s, time.monotonic() - last_at), time.monotonic()
+                        self.longest_pause_s, last_at = (
+                            max(self.longest_pause_s, time.monotonic() - last_at),
+                            time.monotonic(),
+                        )
             except psycopg2.Error:
                 self.failures += 1
-                self._ending.wait(0.1)
+                self._stopping.wait(0.1)
 
 
 def wait(what: str, condition: Callable[[], T | None], state: Callable[[], object]) -> T:
@@ -271,7 +277,7 @@ def wait(what: str, condition: Callable[[], T | None], state: Callable[[], objec
 def three_machines(folder: pathlib.Path, etcd: str | None = None) -> Iterator[Machines]:
     """Start three machines with empty disks. `etcd` is the path of etcd's server, if Patroni is to use etcd."""
     with contextlib.ExitStack() as stack:
-        addresses = {what: stack.enter_context(reserved_addresses(3)) for what in ADDRESSES}
+        addresses = {what: stack.enter_context(reserved_addresses(3)) for what in ADDRESS_KINDS}
         machines = Machines(folder, addresses, etcd)
         try:
             for machine in machines.all:

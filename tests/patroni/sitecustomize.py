@@ -7,7 +7,7 @@ import pathlib
 import sys
 from importlib.machinery import ModuleSpec
 
-IN_PLACE_OF = ("patroni.dcs.raft", "patroni.raft_controller")
+REPLACED_MODULES = ("patroni.dcs.raft", "patroni.raft_controller")
 """The modules of Patroni that use its own Raft library, PySyncObj."""
 
 
@@ -17,7 +17,7 @@ class Finder:
     @staticmethod
     def find_spec(name: str, *_: object) -> ModuleSpec | None:
         stand_in = pathlib.Path(__file__).with_name("stand_in.py")
-        return importlib.util.spec_from_file_location(name, stand_in) if name in IN_PLACE_OF else None
+        return importlib.util.spec_from_file_location(name, stand_in) if name in REPLACED_MODULES else None
 
 
 sys.meta_path.insert(0, Finder)

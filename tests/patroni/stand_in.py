@@ -30,34 +30,34 @@ class KVStoreTTL:
     """
 
     def __init__(self, on_ready: Callable[[], object], *_: object, **section: Any) -> None:
-        """Be a client of the nodes that the section names."""
+        """Connect as a client to the nodes in `section`, the `raft:` part of Patroni's configuration."""
         self._on_ready = on_ready
         self._copy: dict[str, Key] = {}
         self._store = Raft({"name": "tests", "scope": "tests", "patronictl": True, **section}, None)
-        # Only in the process of the acceptance tests.
-        psutil.Popen.suspend, psutil.Popen.resume = to_all("suspend"), to_all("resume")
+        # Patch `psutil` here, so that only the process of the acceptance tests is affected.
+        psutil.Popen.suspend, psutil.Popen.resume = signal_with_children("suspend"), signal_with_children("resume")
 
     @classmethod
     def of(cls, store: Raft) -> KVStoreTTL:
         """Return a `KVStoreTTL` for an existing store."""
-        made = cls.__new__(cls)
-        made._store = store
-        made._wait()
-        return made
+        instance = cls.__new__(cls)
+        instance._store = store
+        instance._wait_for_nodes()
+        return instance
 
     def startAutoTick(self) -> None:  # noqa: N802
-        self._wait()
-        threading.Thread(target=self._follow, daemon=True).start()
+        self._wait_for_nodes()
+        threading.Thread(target=self._mirror_keys, daemon=True).start()
         self._on_ready()
 
-    def _wait(self) -> None:
+    def _wait_for_nodes(self) -> None:
         """Wait until the nodes answer, as Patroni's store on PySyncObj does when it is created."""
         while True:
             with contextlib.suppress(StoreError):
                 self._store._call(self._store._keys.get, "")
                 return
 
-    def _follow(self) -> None:
+    def _mirror_keys(self) -> None:
         while True:
             try:
                 for update in self._store._keys.watch():
@@ -77,7 +77,7 @@ class KVStoreTTL:
         self._store.close()
 
 
-def to_all(signal: str) -> Callable[[psutil.Popen], None]:
+def signal_with_children(signal: str) -> Callable[[psutil.Popen], None]:
     """Return a function that signals a process and its children.
 
     Patroni's acceptance tests suspend the store's process, and aioraft's node runs in a child of it.

@@ -28,22 +28,22 @@ def make_store(name: str, section: dict[str, Any], **general: Any) -> Any:
 def stores(folder: pathlib.Path, count: int, **general: Any) -> Iterator[list[Any]]:
     """Yield the stores of `count` Patroni members, each with its own node."""
     with reserved_addresses(count) as addresses, contextlib.ExitStack() as stack:
-        found = []
+        created = []
         for number, own in addresses.items():
             partners = [address for address in addresses.values() if address != own]
             section = {"data_dir": str(folder), "self_addr": own, "partner_addrs": partners, "password": "secret"}
-            found.append(make_store(f"pg-{number}", section, **general))
-            stack.callback(found[-1].close)
-        for one in found:
+            created.append(make_store(f"pg-{number}", section, **general))
+            stack.callback(created[-1].close)
+        for one in created:
             wait_for(one.get_cluster)
-        yield found
+        yield created
 
 
-def wait_for(ask: Callable[[], T]) -> T:
-    """Call `ask` until it raises no `StoreError`, and return its result."""
+def wait_for(call: Callable[[], T]) -> T:
+    """Call `call` until it raises no `StoreError`, and return its result."""
     deadline = time.monotonic() + 4 * DEADLINE_S
     while True:
         try:
-            return ask()
+            return call()
         except raft.StoreError:
             assert time.monotonic() < deadline

@@ -37,18 +37,18 @@ class World:
         return self
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
-        return lambda *args, timeout, **options: self._ask(name, timeout, *args, **options)
+        return lambda *args, timeout, **options: self._request(name, timeout, *args, **options)
 
-    def _ask(self, name: str, timeout: float, *args: Any, **options: Any) -> Any:
-        there, back = next(self.delays, (0.0, 0.0))
-        begun = self.now
-        if there <= timeout:
-            self.now += there
+    def _request(self, name: str, timeout: float, *args: Any, **options: Any) -> Any:
+        request_delay, answer_delay = next(self.delays, (0.0, 0.0))
+        began = self.now
+        if request_delay <= timeout:
+            self.now += request_delay
             answer = self._apply(name, *args, **options)
-            if there + back <= timeout:
-                self.now += back
+            if request_delay + answer_delay <= timeout:
+                self.now += answer_delay
                 return answer
-        self.now = begun + timeout
+        self.now = began + timeout
         raise aioraft.ReadTimeoutError("no answer")
 
     def _apply(self, name: str, *args: Any, **options: Any) -> Any:
@@ -64,7 +64,7 @@ class World:
         self.log.restart()
         return "/service/shop/leader" not in self.log.target(OBJECT)._items
 
-    # `threading.Event`, for Patroni's sleep
+    # The methods of `threading.Event`, which the store uses for Patroni's sleep
 
     def wait(self, timeout: float) -> None:
         self.now += timeout
@@ -116,7 +116,7 @@ def primary() -> Iterator[tuple[World, Patroni]]:
         yield world, Patroni(world, store)
 
 
-def test_a_link_that_was_slow_breaks() -> None:
+def test_the_primary_is_demoted_in_time_when_a_slow_link_breaks() -> None:
     with primary() as (world, patroni):
         patroni.sleep()
         # A cycle reads the cluster, renews the leader key, and writes the status and the member key.
@@ -136,7 +136,9 @@ def test_a_link_that_was_slow_breaks() -> None:
     st.lists(st.tuples(*[st.sampled_from([0, 0.5, 2, 5, 9, 10, NEVER])] * 2), max_size=40),
     st.lists(st.booleans(), min_size=8, max_size=8),
 )
-def test_whatever_the_link_does(delays: list[tuple[float, float]], renewals: list[bool]) -> None:
+def test_the_key_never_expires_before_the_demotion_with_any_delays(
+    delays: list[tuple[float, float]], renewals: list[bool]
+) -> None:
     with primary() as (world, patroni):
         world.delays = iter(delays)
         for renews in renewals:
@@ -148,19 +150,19 @@ def test_whatever_the_link_does(delays: list[tuple[float, float]], renewals: lis
             assert not world.is_free()
 
 
-def test_an_answer_that_came_too_late_is_not_believed() -> None:
+def test_a_late_answer_is_rejected() -> None:
     """This process was paused between the request and its answer."""
     with primary() as (world, patroni):
         cluster = patroni.store.get_cluster()
         apply = world._apply
 
-        def stand_still(name: str, *args: Any, **options: Any) -> Any:
+        def apply_then_pause(name: str, *args: Any, **options: Any) -> Any:
             world._apply = apply  # type: ignore[method-assign]
             answer = apply(name, *args, **options)
             world.now += TTL_S
             return answer
 
-        world._apply = stand_still  # type: ignore[method-assign]
+        world._apply = apply_then_pause  # type: ignore[method-assign]
         with pytest.raises(raft.StoreError, match="in time"):
             patroni.store.update_leader(cluster, 5)
 
@@ -170,12 +172,12 @@ def test_after_the_demotion_the_store_answers_again() -> None:
         world.now += TTL_S
         refused = []
 
-        def ask_as_the_rest_api() -> None:
+        def call_as_the_rest_api() -> None:
             with pytest.raises(raft.StoreError):
                 patroni.store.get_cluster()
             refused.append(True)
 
-        thread = threading.Thread(target=ask_as_the_rest_api)
+        thread = threading.Thread(target=call_as_the_rest_api)
         thread.start()
         thread.join()
         assert refused
@@ -186,7 +188,7 @@ def test_after_the_demotion_the_store_answers_again() -> None:
         assert patroni.is_primary
 
 
-def test_who_gives_up_the_key_may_wait_again() -> None:
+def test_deleting_the_leader_key_clears_the_demotion_deadline() -> None:
     with primary() as (world, patroni):
         assert patroni.store.delete_leader(patroni.store.get_cluster().leader)
         world.now += TTL_S

@@ -33,7 +33,7 @@ FEATURES = (
     "watchdog",
 )
 """All of Patroni's acceptance tests but those of Kubernetes and Citus."""
-IN_A_NETWORK = ("--keep-caps", "--net", "sh", "-c", 'ip link set lo up && "$@"; exit', "sh")
+IN_NETWORK_NAMESPACE = ("--keep-caps", "--net", "sh", "-c", 'ip link set lo up && "$@"; exit', "sh")
 """The tests use fixed ports. With a network namespace for each, `ARGS="-n 4 tests/patroni"` runs four at a time. The
 shell stays as the namespace's first process: without its `wait`, a killed PostgreSQL would look alive to Patroni.
 """
@@ -52,18 +52,18 @@ def run(checkout: pathlib.Path, *command: str, **variables: str) -> None:
     """Run a program in the checkout, with aioraft in place of Patroni's own Raft library."""
     with tempfile.TemporaryDirectory() as temporary:  # a short path: PostgreSQL has its sockets there
         environment = {"PYTHONPATH": f"{HERE}:{checkout}", "TMPDIR": temporary, **variables}
-        isolated = (*AS_NOBODY, *IN_A_NETWORK, *command)
+        isolated = (*AS_NOBODY, *IN_NETWORK_NAMESPACE, *command)
         subprocess.run(isolated, cwd=checkout, env=os.environ | environment, check=True)
 
 
 @pytest.mark.timeout(DEADLINE_S)
-def test_its_unit_test_of_the_store(checkout: pathlib.Path) -> None:
+def test_patronis_unit_test_of_the_store(checkout: pathlib.Path) -> None:
     run(checkout, sys.executable, "-m", "pytest", "tests/test_raft.py::TestRaft::test_raft")
 
 
 @pytest.mark.timeout(6 * DEADLINE_S)
 @pytest.mark.parametrize("feature", FEATURES)
-def test_its_features(checkout: pathlib.Path, feature: str) -> None:
+def test_patronis_acceptance_tests(checkout: pathlib.Path, feature: str) -> None:
     behave = (sys.executable, "-m", "behave", f"features/{feature}.feature")
     path = f"{BINARIES}:{os.environ['PATH']}"
     # With BUILD_NUMBER, the tests use the deadlines of Patroni's own CI, which are five times as long.

@@ -15,7 +15,7 @@ from postgres_machines import DEADLINE_S, TTL_S, Machines, Writer, three_machine
 pytestmark = pytest.mark.timeout(10 * DEADLINE_S)
 
 ETCD = shutil.which("etcd")
-STILL_S = TTL_S + 10
+WRITE_PAUSE_MAX_S = TTL_S + 10
 """The longest allowed pause of writes when the primary is lost: the leader key has to expire first."""
 
 
@@ -26,31 +26,33 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
 
 
 @contextlib.contextmanager
-def selling(machines: Machines, what: str) -> Iterator[Writer]:
+def writing(machines: Machines, what: str) -> Iterator[Writer]:
     """Write during the block; then check that the cluster recovers, and each machine has all acknowledged rows."""
-    machines.wait_until_whole()
+    machines.wait_until_healthy()
     with Writer(machines) as writer:
         writer.wait_for_more()
         yield writer
         writer.wait_for_more()
-        machines.wait_until_whole()
-    sys.stdout.write(f"{what}: {len(writer.acknowledged)} rows, writes stood still for {writer.pause_s:.1f} s\n")
+        machines.wait_until_healthy()
+    sys.stdout.write(
+        f"{what}: {len(writer.acknowledged)} rows, writes stood still for {writer.longest_pause_s:.1f} s\n"
+    )
     for machine in machines.all:
         assert set(writer.acknowledged) <= machines.rows(machine, writer.acknowledged[-1]), machine.name
 
 
 def test_the_primary_is_killed(machines: Machines) -> None:
-    with selling(machines, "the primary killed") as writer:
-        former = machines.primary()
-        former.kill()
+    with writing(machines, "the primary killed") as writer:
+        old_primary = machines.primary()
+        old_primary.kill()
         writer.wait_for_more()
-        assert machines.primary() is not former
-        former.start()
-    assert writer.pause_s < STILL_S
+        assert machines.primary() is not old_primary
+        old_primary.start()
+    assert writer.longest_pause_s < WRITE_PAUSE_MAX_S
 
 
 def test_all_are_killed_at_once(machines: Machines) -> None:
-    with selling(machines, "all three killed"):
+    with writing(machines, "all three killed"):
         for machine in machines.all:
             machine.kill()
         for machine in machines.all:
@@ -58,16 +60,16 @@ def test_all_are_killed_at_once(machines: Machines) -> None:
 
 
 def test_a_disk_is_lost(machines: Machines) -> None:
-    with selling(machines, "a disk lost") as writer:
-        former = machines.primary()
-        former.kill()
-        former.lose_disk()
-        former.start()
-    assert writer.pause_s < STILL_S
+    with writing(machines, "a disk lost") as writer:
+        old_primary = machines.primary()
+        old_primary.kill()
+        old_primary.lose_disk()
+        old_primary.start()
+    assert writer.longest_pause_s < WRITE_PAUSE_MAX_S
 
 
 def test_a_disk_is_full_and_freed(machines: Machines) -> None:
-    with selling(machines, "a disk full") as writer:
+    with writing(machines, "a disk full") as writer:
         primary = machines.primary()
         primary.fill_disk()
         writer.wait_for_failure()
@@ -75,12 +77,12 @@ def test_a_disk_is_full_and_freed(machines: Machines) -> None:
 
 
 @pytest.mark.skipif(ETCD is None, reason="etcd is not installed here")
-def test_writes_stand_still_as_long_with_etcd(tmp_path: pathlib.Path) -> None:
+def test_the_write_pause_has_the_same_bound_with_etcd(tmp_path: pathlib.Path) -> None:
     """For comparison: the same bound holds with etcd."""
     with three_machines(tmp_path, ETCD) as machines:
-        with selling(machines, "the primary killed, with etcd") as writer:
-            former = machines.primary()
-            former.kill()
+        with writing(machines, "the primary killed, with etcd") as writer:
+            old_primary = machines.primary()
+            old_primary.kill()
             writer.wait_for_more()
-            former.start()
-        assert writer.pause_s < STILL_S
+            old_primary.start()
+        assert writer.longest_pause_s < WRITE_PAUSE_MAX_S

@@ -41,7 +41,7 @@ def test_the_leaders_key(tmp_path: pathlib.Path) -> None:
         assert not one.update_leader(cluster, 5), "another one has led since"
 
 
-def test_without_a_majority_it_says_so_in_time(tmp_path: pathlib.Path) -> None:
+def test_without_a_majority_calls_fail_in_time(tmp_path: pathlib.Path) -> None:
     with stores(tmp_path, 2, retry_timeout=3) as (one, two):
         one.attempt_to_acquire_leader()
         cluster = one.get_cluster()
@@ -65,19 +65,19 @@ def test_a_node_whose_process_ends_is_started_again(tmp_path: pathlib.Path) -> N
         assert one._companion._process is not first
 
 
-def test_patronictl_and_strangers(tmp_path: pathlib.Path) -> None:
+def test_patronictl_needs_the_right_password(tmp_path: pathlib.Path) -> None:
     with stores(tmp_path, 1) as (one,):
         one.touch_member({"version": "4"})
         nodes = list(one.settings.nodes)
         tool = make_store("patronictl", {"partner_addrs": nodes, "password": "secret"}, patronictl=True)
         assert [member.name for member in tool.get_cluster().members] == ["pg-1"]
         tool.close()
-        stranger = make_store("patronictl", {"partner_addrs": nodes, "password": "guessed"}, patronictl=True)
+        unauthorised = make_store("patronictl", {"partner_addrs": nodes, "password": "guessed"}, patronictl=True)
         with pytest.raises(raft.StoreError, match="certificate"):
-            stranger.get_cluster()
+            unauthorised.get_cluster()
 
 
-def test_a_section_that_cannot_be_right() -> None:
+def test_an_invalid_raft_section_is_refused() -> None:
     for section, reason in (({}, "self_addr, partner_addrs"), ({"self_addr": "here"}, "has no port")):
         with pytest.raises(PatroniFatalException) as raised:
             make_store("pg-1", section)

@@ -70,14 +70,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=lambda item: -costs.get(item, 0))
     names_a_test = any("::" in argument for argument in config.args)
     if not NIGHTLY and not names_a_test:
-        left_out = of_the_night(items)
-        items[:] = [item for item in items if item not in left_out]
-        config.hook.pytest_deselected(items=left_out)
+        deselected = nightly_only_tests(items)
+        items[:] = [item for item in items if item not in deselected]
+        config.hook.pytest_deselected(items=deselected)
 
 
-def of_the_night(items: list[pytest.Item]) -> list[pytest.Item]:
+def nightly_only_tests(items: list[pytest.Item]) -> list[pytest.Item]:
     """Return the tests that `make nightly` runs and `make test` does not."""
-    left_out = [item for item in items if item.get_closest_marker("nightly")]
+    deselected = [item for item in items if item.get_closest_marker("nightly")]
     combinations = collections.defaultdict(list)
     for item in items:
         marker = item.get_closest_marker("once_each")
@@ -85,11 +85,11 @@ def of_the_night(items: list[pytest.Item]) -> list[pytest.Item]:
             values = tuple(item.callspec.params[name] for name in marker.args)
             combinations[item.path, item.originalname].append((repr(values), item))
     for cases in combinations.values():
-        of_value = collections.defaultdict(list)
+        items_by_value = collections.defaultdict(list)
         for value, item in cases:
-            of_value[value].append(item)
-        for turn, same in enumerate(of_value.values()):
+            items_by_value[value].append(item)
+        for turn, same in enumerate(items_by_value.values()):
             # Rotate, so that each value runs with a different combination of the other parameters.
             chosen = same[turn % len(same)]
-            left_out += [item for item in same if item is not chosen]
-    return left_out
+            deselected += [item for item in same if item is not chosen]
+    return deselected

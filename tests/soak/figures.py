@@ -15,7 +15,7 @@ TOLERANCE_BYTES = 2 * 1024 * 1024
 
 
 @dataclasses.dataclass(frozen=True)
-class Figures:
+class ResourceUsage:
     """The measurements of a process at one moment."""
 
     at_s: float
@@ -36,7 +36,7 @@ class Figures:
         )
 
 
-def figures_of(pid: int) -> Figures:
+def measure_process(pid: int) -> ResourceUsage:
     """Measure a process."""
     process = pathlib.Path(f"/proc/{pid}")
     resident_pages = int((process / "statm").read_text().split()[1])
@@ -46,17 +46,19 @@ def figures_of(pid: int) -> Figures:
             descriptors.append(os.readlink(link))
     sockets = sum(target.startswith("socket:") for target in descriptors)
     threads = len(list((process / "task").iterdir()))
-    return Figures(time.monotonic(), resident_pages * PAGE_BYTES, threads, sockets, len(descriptors) - sockets)
+    return ResourceUsage(time.monotonic(), resident_pages * PAGE_BYTES, threads, sockets, len(descriptors) - sockets)
 
 
-def check_memory(samples: list[Figures]) -> tuple[str, bool]:
-    """Describe the growth of memory over the second half, and return whether it is within the tolerance."""
+def check_memory(samples: list[ResourceUsage]) -> tuple[str, bool]:
+    """Return a summary of the memory growth in the samples' second half, and whether it is within the tolerance."""
     half = samples[len(samples) // 2 :]
-    began, ended = half[0], half[-1]
-    seconds, entries = ended.at_s - began.at_s, ended.entries - began.entries
-    grown = statistics.linear_regression([one.at_s for one in half], [one.rss_bytes for one in half]).slope * seconds
-    sentence = (
-        f"memory over the last {seconds:.0f} s and {entries:,} entries: {grown / 2**20:+.2f} MiB by a straight line "
-        f"through {len(half)} samples, allowed {TOLERANCE_BYTES / 2**20:.2f} MiB"
+    first, last = half[0], half[-1]
+    seconds, entries = last.at_s - first.at_s, last.entries - first.entries
+    growth_bytes = (
+        statistics.linear_regression([one.at_s for one in half], [one.rss_bytes for one in half]).slope * seconds
     )
-    return sentence, grown <= TOLERANCE_BYTES
+    summary = (
+        f"memory over the last {seconds:.0f} s and {entries:,} entries: {growth_bytes / 2**20:+.2f} MiB "
+        f"by a straight line through {len(half)} samples, allowed {TOLERANCE_BYTES / 2**20:.2f} MiB"
+    )
+    return summary, growth_bytes <= TOLERANCE_BYTES

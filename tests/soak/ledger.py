@@ -14,11 +14,11 @@ class Ledger:
     def add(self, name: str) -> bool:
         """Add a command; False if it was there already."""
         incarnation, _, number = name.rpartition(".")
-        place, bit = divmod(int(number), 8)
+        byte, bit = divmod(int(number), 8)
         bits = self._bits[incarnation]
-        bits.extend(bytes(max(0, place + 1 - len(bits))))
-        is_new = not bits[place] & 1 << bit
-        bits[place] |= 1 << bit
+        bits.extend(bytes(max(0, byte + 1 - len(bits))))
+        is_new = not bits[byte] & 1 << bit
+        bits[byte] |= 1 << bit
         return is_new
 
     def __len__(self) -> int:
@@ -26,11 +26,11 @@ class Ledger:
 
     def __sub__(self, other: Ledger) -> list[str]:
         """Return the commands that are in this ledger and not in `other`."""
-        return [name for name in self._names() if not other._holds(name)]
+        return [name for name in self._names() if not other._contains(name)]
 
     def __and__(self, other: Ledger) -> list[str]:
-        """Name the commands that are in both."""
-        return [name for name in self._names() if other._holds(name)]
+        """Return the commands that are in both ledgers."""
+        return [name for name in self._names() if other._contains(name)]
 
     def dump(self) -> dict[str, str]:
         """Return the ledger in a form that JSON can encode."""
@@ -51,8 +51,8 @@ class Ledger:
             if bits[number // 8] & 1 << number % 8
         ]
 
-    def _holds(self, name: str) -> bool:
+    def _contains(self, name: str) -> bool:
         incarnation, _, number = name.rpartition(".")
-        place, bit = divmod(int(number), 8)
+        byte, bit = divmod(int(number), 8)
         bits = self._bits.get(incarnation, bytearray())
-        return place < len(bits) and bool(bits[place] & 1 << bit)
+        return byte < len(bits) and bool(bits[byte] & 1 << bit)

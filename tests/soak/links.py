@@ -9,14 +9,14 @@ CHUNK_BYTES = 64 * 1024
 
 
 class Link:
-    """Accepts at `address` and carries everything to and from `target`."""
+    """Accepts connections at `address`, and forwards their traffic to and from `target`."""
 
     def __init__(self, target: str) -> None:
         host, port = target.rsplit(":", 1)
         self._target = host, int(port)
         self._open = asyncio.Event()
         self._open.set()
-        self._carrying: set[asyncio.Task[None]] = set()
+        self._connections: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
 
     @property
@@ -32,38 +32,38 @@ class Link:
         assert self._server is not None
         self._server.close()
         self.cut()
-        await asyncio.gather(*self._carrying, return_exceptions=True)
+        await asyncio.gather(*self._connections, return_exceptions=True)
 
     def stall(self) -> None:
         """Stop forwarding. Received data waits."""
         self._open.clear()
 
-    def heal(self) -> None:
+    def resume(self) -> None:
         """Resume forwarding."""
         self._open.set()
 
     def cut(self) -> None:
         """Break all connections; new ones are accepted."""
-        for task in self._carrying:
+        for task in self._connections:
             task.cancel()
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         assert task is not None
-        self._carrying.add(task)
+        self._connections.add(task)
         try:
-            await self._carry(reader, writer)
+            await self._forward(reader, writer)
         except asyncio.CancelledError:
             pass  # cut on purpose: the server must not log an error
         finally:
-            self._carrying.discard(task)
+            self._connections.discard(task)
             writer.transport.abort()
 
-    async def _carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):
-            there_reader, there_writer = await asyncio.open_connection(*self._target)
-            ways = [self._pump(reader, there_writer), self._pump(there_reader, writer)]
-            tasks = [asyncio.create_task(way) for way in ways]
+            target_reader, target_writer = await asyncio.open_connection(*self._target)
+            pumps = [self._pump(reader, target_writer), self._pump(target_reader, writer)]
+            tasks = [asyncio.create_task(pump) for pump in pumps]
             try:
                 # When one direction ends, end both: nodes never half-close a connection.
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -71,7 +71,7 @@ class Link:
                 for task in tasks:
                     task.cancel()
                 await asyncio.gather(*tasks, return_exceptions=True)
-                there_writer.transport.abort()
+                target_writer.transport.abort()
 
     async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while chunk := await reader.read(CHUNK_BYTES):

@@ -1,4 +1,4 @@
-"""Any call of `aioraft.raw`, with any arguments, for an hour: `make raw-calls`.
+"""Makes random calls of `aioraft.raw`, with random arguments, for an hour: `make raw-calls`.
 
 It finds calls that crash the process or hang. Each round prints its seed before it begins, and `--seed` repeats that
 round.
@@ -22,7 +22,7 @@ from hypothesis.stateful import run_state_machine_as_test
 from raw_calls import AnyCalls, call_over_lies
 
 ROUND_S = 120
-"""A round that takes longer hangs: its stack is printed, and the process ends."""
+"""A round that takes longer counts as hung: its stack is printed, and the process ends."""
 
 
 def say(line: str) -> None:

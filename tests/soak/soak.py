@@ -28,11 +28,11 @@ HERE = pathlib.Path(__file__).parent
 sys.path.insert(0, str(HERE.parent / "python/support"))
 
 from counting_node import ACKNOWLEDGED, NOT_COMMITTED, UNKNOWN, WITHOUT_RESULT  # noqa: E402
-from figures import Figures, check_memory, figures_of  # noqa: E402
+from figures import ResourceUsage, check_memory, measure_process  # noqa: E402
 from ledger import Ledger  # noqa: E402
 from links import Link  # noqa: E402
 from processes import Process, Processes, make_random, reserved_addresses  # noqa: E402
-from soak_node import LEFT  # noqa: E402
+from soak_node import ABANDONED  # noqa: E402
 
 WORKERS = 6
 SAMPLES = 600
@@ -46,7 +46,7 @@ SETTINGS = {
 }
 LOG_ENTRIES_MAX = 10 * (2000 + 500)
 """The limit for a node's log. A leader keeps entries for a minute for an absent follower; most faults are shorter."""
-STRANGE = (
+GARBAGE = (
     b"",
     b"\0",
     b"\xff" * 64,
@@ -55,7 +55,7 @@ STRANGE = (
 )
 
 
-class Soaked(Processes):
+class SoakCluster(Processes):
     """The processes, and ledgers of their commands' outcomes."""
 
     program = HERE / "soak_node.py"
@@ -65,54 +65,61 @@ class Soaked(Processes):
         super().__init__(*arguments)
         self.acknowledged = Ledger()
         self.refused = Ledger()
-        self.wrong: list[str] = []
-        self.ends: collections.Counter[str] = collections.Counter()
+        self.unexpected_outcomes: list[str] = []
+        self.outcomes: collections.Counter[str] = collections.Counter()
 
     def note(self, number: int, fates: dict[str, str]) -> None:
-        for name, fate in fates.items():
-            self.ends[fate] += 1
-            if fate in (ACKNOWLEDGED, WITHOUT_RESULT):
+        for name, outcome in fates.items():
+            self.outcomes[outcome] += 1
+            if outcome in (ACKNOWLEDGED, WITHOUT_RESULT):
                 self.acknowledged.add(name)
-            elif fate == NOT_COMMITTED:
+            elif outcome == NOT_COMMITTED:
                 self.refused.add(name)
-            elif fate not in (UNKNOWN, LEFT):
-                self.wrong.append(f"{name}: {fate}")
+            elif outcome not in (UNKNOWN, ABANDONED):
+                self.unexpected_outcomes.append(f"{name}: {outcome}")
 
 
 class Faults:
-    """Injects faults until `cease` is called. Each kind occurs independently, at random moments."""
+    """Injects faults until `stop` is called. Each kind occurs independently, at random moments."""
 
-    def __init__(self, processes: Soaked, links: list[Link], listening: dict[int, str], chance: random.Random) -> None:
-        self.happened: collections.Counter[str] = collections.Counter()
+    def __init__(
+        self, processes: SoakCluster, links: list[Link], listening: dict[int, str], rng: random.Random
+    ) -> None:
+        self.counts: collections.Counter[str] = collections.Counter()
         self._processes = processes
         self._links = links
         self._listening = listening
-        self._random = chance
-        self._over = asyncio.Event()
+        self._random = rng
+        self._stopped = asyncio.Event()
 
-    def cease(self) -> None:
+    def stop(self) -> None:
         """End the current faults, and inject no more."""
-        self._over.set()
+        self._stopped.set()
 
-    async def bring(self) -> None:
-        """Run until `cease`, or until a process misbehaves."""
+    async def inject(self) -> None:
+        """Run until `stop`, or until a process misbehaves."""
         async with asyncio.TaskGroup() as tasks:
-            for fault, rarely_s in ((self.end, 40.0), (self.freeze, 12.0), (self.disconnect, 8.0), (self.intrude, 2.0)):
-                tasks.create_task(self._again_and_again(fault, rarely_s))
+            for fault, max_pause_s in (
+                (self.restart, 40.0),
+                (self.freeze, 12.0),
+                (self.disconnect, 8.0),
+                (self.send_garbage, 2.0),
+            ):
+                tasks.create_task(self._repeat(fault, max_pause_s))
 
-    async def _again_and_again(self, fault: Callable[[], Coroutine[Any, Any, str]], rarely_s: float) -> None:
+    async def _repeat(self, fault: Callable[[], Coroutine[Any, Any, str]], max_pause_s: float) -> None:
         while True:
-            await self._pause(rarely_s)
-            if self._over.is_set():
+            await self._pause(max_pause_s)
+            if self._stopped.is_set():
                 return
-            self.happened[await fault()] += 1
+            self.counts[await fault()] += 1
 
     async def _pause(self, up_to_s: float) -> None:
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._over.wait(), self._random.uniform(0, up_to_s))
+            await asyncio.wait_for(self._stopped.wait(), self._random.uniform(0, up_to_s))
 
-    async def end(self) -> str:
-        """Kill or close one process or two, never the first, and start them again."""
+    async def restart(self) -> str:
+        """Kill or close one or two processes, never node 1, and start them again."""
         first, second = self._processes.all[1:]
         victims = self._random.choice(([first], [second], [first, second]))
         how = self._random.choice(("killed", "killed", "closed"))
@@ -153,16 +160,16 @@ class Faults:
             await self._pause(5.0)
         finally:
             for link in links:
-                link.heal()
+                link.resume()
         return "held up"
 
-    async def intrude(self) -> str:
+    async def send_garbage(self) -> str:
         """Open connections to a node, send garbage or nothing, and keep them open for a while."""
         host, port = self._random.choice(list(self._listening.values())).rsplit(":", 1)
         with contextlib.suppress(OSError):  # the node may be down, or may close the connection at once
             connections = [await asyncio.open_connection(host, int(port)) for _ in range(self._random.randrange(1, 10))]
             for _, writer in connections:
-                writer.write(self._random.choice(STRANGE))
+                writer.write(self._random.choice(GARBAGE))
             await self._pause(2.0)
             for _, writer in connections:
                 writer.transport.abort()
@@ -170,76 +177,78 @@ class Faults:
 
 
 class Soak:
-    """One run."""
+    """One soak run: applies the load and the faults, samples node 1, and checks the results."""
 
-    def __init__(self, processes: Soaked, faults: Faults, seconds: float) -> None:
+    def __init__(self, processes: SoakCluster, faults: Faults, seconds: float) -> None:
         self._processes = processes
         self._faults = faults
         self._seconds = seconds
-        self._samples: list[Figures] = []
-        self._steady = processes.all[0]
+        self._samples: list[ResourceUsage] = []
+        self._measured = processes.all[0]
 
     async def run(self) -> list[str]:
         """Run the faults and the checks, and return the problems found."""
         await self._processes.ask(self._processes.all, "load", in_flight=WORKERS)
-        calm = await self._sample()
-        bringing = asyncio.create_task(self._faults.bring())
+        baseline = await self._sample()
+        injecting = asyncio.create_task(self._faults.inject())
         try:
-            await self._watch(bringing)
-            self._faults.cease()
-            await bringing
+            await self._monitor(injecting)
+            self._faults.stop()
+            await injecting
         finally:
-            bringing.cancel()
-            await asyncio.wait([bringing])
+            injecting.cancel()
+            await asyncio.wait([injecting])
         say("the faults are over")
         await self._processes.ask(self._processes.all, "stop")
-        sentence, is_flat = check_memory(self._samples)
-        say(sentence)
+        summary, is_flat = check_memory(self._samples)
+        say(summary)
         longest = max(sample.log_entries for sample in self._samples)
         say(f"the log of node 1 had {longest:,} entries at most, allowed {LOG_ENTRIES_MAX:,}")
         return [
             *([] if is_flat else ["memory grows"]),
             *([] if longest <= LOG_ENTRIES_MAX else ["the log grows"]),
-            *await self._count(),
-            *await self._look_for_leftovers(calm),
-            *self._processes.wrong,
+            *await self._check_commands(),
+            *await self._check_leaks(baseline),
+            *self._processes.unexpected_outcomes,
             *(fault for process in self._processes.all for fault in process.faults()),
         ]
 
-    async def _watch(self, bringing: asyncio.Task[None]) -> None:
+    async def _monitor(self, injecting: asyncio.Task[None]) -> None:
         """Take samples, and print a line a minute."""
         began = time.monotonic()
         every_s = max(1.0, self._seconds / SAMPLES)
         next_line_s = 0.0
-        while (elapsed_s := time.monotonic() - began) < self._seconds and not bringing.done():
+        while (elapsed_s := time.monotonic() - began) < self._seconds and not injecting.done():
             self._samples.append(await self._sample())
             if elapsed_s >= next_line_s:
                 next_line_s += 60.0
                 self._print(elapsed_s)
-                if any(process.faults() for process in self._processes.all) or self._processes.wrong:
+                if any(process.faults() for process in self._processes.all) or self._processes.unexpected_outcomes:
                     return
-            await asyncio.wait([bringing], timeout=every_s)
+            await asyncio.wait([injecting], timeout=every_s)
         self._print(time.monotonic() - began)
 
-    async def _sample(self) -> Figures:
-        status = await self._steady.ask("status")
+    async def _sample(self) -> ResourceUsage:
+        status = await self._measured.ask("status")
         log_entries = status["last_index"] - status["first_index"] + 1
-        figures = figures_of(self._steady.pid)
+        usage = measure_process(self._measured.pid)
         return dataclasses.replace(
-            figures, entries=status["last_index"], log_entries=log_entries, log_bytes=status["log_bytes"]
+            usage, entries=status["last_index"], log_entries=log_entries, log_bytes=status["log_bytes"]
         )
 
     def _print(self, elapsed_s: float) -> None:
         newest = self._samples[-1]
-        counts = " ".join(f"{what}={count}" for what, count in sorted(self._faults.happened.items()))
-        ends = " ".join(f"{what.replace(' ', '-')}={count}" for what, count in sorted(self._processes.ends.items()))
+        counts = " ".join(f"{what}={count}" for what, count in sorted(self._faults.counts.items()))
+        outcomes = " ".join(
+            f"{what.replace(' ', '-')}={count}" for what, count in sorted(self._processes.outcomes.items())
+        )
         log = f"{newest.log_entries:,} in a log of {newest.log_bytes / 2**20:.0f} MiB"
-        say(f"{elapsed_s:6.0f} s  {newest.entries:,} entries, {log}  {counts}  {ends}")
+        say(f"{elapsed_s:6.0f} s  {newest.entries:,} entries, {log}  {counts}  {outcomes}")
         for process in self._processes.running:
             with contextlib.suppress(OSError):  # it may just be ending
-                say(f"          node {process.incarnation:<6} {figures_of(process.pid)}")
+                say(f"          node {process.incarnation:<6} {measure_process(process.pid)}")
 
-    async def _count(self) -> list[str]:
+    async def _check_commands(self) -> list[str]:
         """Compare what the replicas have applied with the results that the proposers got."""
         reports = await self._processes.ask(self._processes.all, "report")
         problems = []
@@ -256,12 +265,12 @@ class Soak:
         say(f"{len(applied):,} commands applied, {len(self._processes.acknowledged):,} of them acknowledged")
         return problems
 
-    async def _look_for_leftovers(self, calm: Figures) -> list[str]:
+    async def _check_leaks(self, baseline: ResourceUsage) -> list[str]:
         """Check that node 1 has no more threads and sockets than before the faults, and no snapshot files are left."""
         deadline = time.monotonic() + 60.0
-        while (now := figures_of(self._steady.pid)).threads > calm.threads or now.sockets > calm.sockets:
+        while (now := measure_process(self._measured.pid)).threads > baseline.threads or now.sockets > baseline.sockets:
             if time.monotonic() > deadline:
-                return [f"node 1 had {calm} before the faults, and has {now} a minute after them"]
+                return [f"node 1 had {baseline} before the faults, and has {now} a minute after them"]
             await asyncio.sleep(0.5)
         # Two files are allowed: the newest snapshot, and part of an unneeded one, which stays until the next snapshot.
         while any(len(files) > 2 for files in self._snapshot_files().values()):
@@ -279,17 +288,17 @@ class Soak:
 
 
 @contextlib.asynccontextmanager
-async def soaked(folder: pathlib.Path, chance: random.Random) -> AsyncIterator[tuple[Soaked, Faults]]:
+async def soak_cluster(folder: pathlib.Path, rng: random.Random) -> AsyncIterator[tuple[SoakCluster, Faults]]:
     """Run three processes, each behind a `Link`, and yield them with their `Faults`."""
     with reserved_addresses(3) as listening:
         links = [Link(address) for address in listening.values()]
         for link in links:
             await link.start()
         members = {number: link.address for number, link in enumerate(links, start=1)}
-        processes = Soaked(folder, members, chance.randrange(10**9), SETTINGS | {"listen": listening})
+        processes = SoakCluster(folder, members, rng.randrange(10**9), SETTINGS | {"listen": listening})
         try:
             await processes.start()
-            yield processes, Faults(processes, links, listening, random.Random(chance.random()))
+            yield processes, Faults(processes, links, listening, random.Random(rng.random()))
         finally:
             running: list[Process] = processes.running
             for process in running:
@@ -306,8 +315,8 @@ def say(line: str) -> None:
 
 
 async def main(seconds: float, folder: pathlib.Path) -> list[str]:
-    chance = make_random()
-    async with soaked(folder, chance) as (processes, faults):
+    rng = make_random()
+    async with soak_cluster(folder, rng) as (processes, faults):
         return await Soak(processes, faults, seconds).run()
 
 

@@ -1,4 +1,4 @@
-"""What type checkers make of locks, elections and timers; checked by mypy and pyright, never run."""
+"""The static types of locks, elections and timers; checked by mypy and pyright, never run."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ async def under_a_lock(node: aioraft.Node[int]) -> int:
         return grant.token  # a lock suppresses no exception, so no `return` is missing after the block
 
 
-async def the_rest(node: aioraft.Node[int]) -> None:
+async def semaphores_elections_and_timers(node: aioraft.Node[int]) -> None:
     assert_type(node.semaphore("some", 3), Lock)
     election = node.election("one")
     assert_type(election, Election)

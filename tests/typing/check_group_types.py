@@ -1,4 +1,4 @@
-"""What type checkers make of `Node.groups`; checked by mypy and pyright, never run."""
+"""The static types of `Node.groups`; checked by mypy and pyright, never run."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Room(aioraft.Replicated):
 
 
 class BlockingRoom(aioraft.sync.Blocking, Room):
-    """As threads use it."""
+    """`Room` with blocking methods, for threads."""
 
 
 class Stock(aioraft.StateMachine[int]):

@@ -1,4 +1,4 @@
-"""What type checkers make of replicated objects; checked by mypy and pyright, never run."""
+"""The static types of replicated objects; checked by mypy and pyright, never run."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ class Stock(aioraft.Replicated):
 
 
 async def the_calls(stock: Stock) -> None:
-    promised: Awaitable[int] = stock.add("bolt", 5)
-    assert_type(await promised, int)
+    pending: Awaitable[int] = stock.add("bolt", 5)
+    assert_type(await pending, int)
     assert_type(await stock.add(sku="bolt", n=2), int)
     assert_type(await asyncio.create_task(stock.add("bolt")), int)
     assert_type(await stock.clear(only="bolt"), None)
@@ -52,7 +52,7 @@ async def the_calls(stock: Stock) -> None:
     await stock.count(5)  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]
 
 
-async def the_ready_made(node: aioraft.Node[int]) -> None:
+async def the_built_in_objects(node: aioraft.Node[int]) -> None:
     assert_type(Stock.on(node, "stock"), Stock)
     prices = Dict[float].on(node, "prices")
     assert_type(await prices.get("bolt"), float | None)

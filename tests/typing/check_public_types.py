@@ -1,4 +1,4 @@
-"""What type checkers make of the public names; checked by mypy and pyright, never run."""
+"""The static types of the public names; checked by mypy and pyright, never run."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ async def the_client(node: aioraft.Node[int]) -> None:
 
 
 async def either(cluster: aioraft.Calls[int]) -> int:
-    """A function that does not care whether it is a node that it uses."""
+    """A function that accepts a node or a client."""
     async with cluster.lock("one"):
         left: int = await cluster.query(b"bolt")
         assert_type(await cluster.propose_many([b""]), list[int])
@@ -161,7 +161,7 @@ def the_status(status: aioraft.Status, peer: aioraft.PeerStatus) -> str:
     return "leads" if role == "leader" else role
 
 
-async def made() -> None:
+async def the_constructors() -> None:
     async with aioraft.Node(id=1, members={1: ""}, data_dir=None, state_machine=Stock()) as node:
         assert_type(node, aioraft.Node[int])
     named = aioraft.Node(name="a", seeds=["a:1"], bootstrap_expect=1, data_dir="data", state_machine=Stock())
@@ -210,7 +210,7 @@ def the_errors(error: aioraft.RaftError) -> None:
         assert_type(error.restart, int)
 
 
-def refused(node: aioraft.Node[int]) -> None:
+def type_errors(node: aioraft.Node[int]) -> None:
     node.propose(b"", timeout="1")  # type: ignore[arg-type, unused-coroutine] # pyright: ignore[reportArgumentType, reportUnusedCoroutine]
     if node.status().role == "boss":  # type: ignore[comparison-overlap] # pyright: ignore[reportUnnecessaryComparison]
         return

@@ -1,4 +1,4 @@
-"""What type checkers make of `aioraft.sync`; checked by mypy and pyright, never run."""
+"""The static types of `aioraft.sync`; checked by mypy and pyright, never run."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Stock(aioraft.Replicated):
 
 
 class BlockingStock(aioraft.sync.Blocking, Stock):
-    """As threads use it."""
+    """`Stock` with blocking methods, for threads."""
 
 
 def the_calls(node: aioraft.sync.Node[int]) -> None:
@@ -51,7 +51,7 @@ def the_calls(node: aioraft.sync.Node[int]) -> None:
     node.propose(b"5", key=5)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
 
 
-def one_of_the_cluster(cluster: aioraft.sync.Calls[int]) -> int:
+def the_coordination(cluster: aioraft.sync.Calls[int]) -> int:
     for tick in cluster.every(60, name="beat", missed="run"):
         with tick:
             assert_type(tick.scheduled, float)

@@ -72,7 +72,9 @@ def run() -> NoReturn:
         signal.raise_signal(signal.SIGINT)
         raise
     except OSError as error:  # for example because the disk is full
-        sys.stderr.write(f"aioraft: the answer cannot be written: {error}; give standard output another place\n")
+        sys.stderr.write(
+            f"aioraft: the answer cannot be written: {error}; give standard output a writable destination\n"
+        )
         os.dup2(
             os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno()
         )  # otherwise Python tries to write again at exit, and reports another error
@@ -129,7 +131,7 @@ def _parser(arguments: Sequence[str] = ()) -> Parser:
     statuses = "\n".join(f"  {status.value}  {status.meaning}" for status in ExitStatus)
     parser = Parser(
         prog="aioraft",
-        description="Looks after the nodes of an aioraft cluster, and what they keep on disk.",
+        description="Manages the nodes of an aioraft cluster and their data directories.",
         epilog=f"exit status:\n{statuses}",
     )
     parser.typed = arguments

@@ -35,7 +35,7 @@ _BAR_WIDTH = 40
 
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--nodes", type=count, default=3, metavar="N", help="processes that replicate (default 3)")
+    parser.add_argument("--nodes", type=count, default=3, metavar="N", help="nodes, one process each (default 3)")
     parser.add_argument("--in-flight", type=count, default=256, metavar="N", help="proposals at once (default 256)")
     parser.add_argument("--value-bytes", type=count, default=64, metavar="N", help="bytes per proposal (default 64)")
     parser.add_argument("--seconds", type=seconds, default=10.0, metavar="S", help="how long to measure (default 10)")
@@ -168,7 +168,7 @@ async def _measure(arguments: argparse.Namespace, folder: pathlib.Path) -> dict[
         async with _deadline(arguments.seconds + _GRACE_S, "the load did not end"):
             result = await _wait_for_result(messages)
     if not result["proposals"]:
-        raise CommandError("no proposal was answered in this time: give it more --seconds", ExitStatus.TIMED_OUT)
+        raise CommandError("no proposal was answered in this time: raise --seconds", ExitStatus.TIMED_OUT)
     return result
 
 
@@ -253,7 +253,7 @@ class _NodeProcess:
         async for line in cast("asyncio.StreamReader", self._process.stdout):
             self._messages.put_nowait((self._node_id, json.loads(line)))
         last_output = self._log.read_text(errors="replace").strip()[-_LAST_OUTPUT_CHARACTERS:]
-        self._messages.put_nowait((self._node_id, last_output or "it did not say why"))
+        self._messages.put_nowait((self._node_id, last_output or "it reported no reason"))
 
 
 @contextlib.contextmanager

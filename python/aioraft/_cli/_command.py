@@ -403,7 +403,7 @@ def tls_from_arguments(arguments: argparse.Namespace) -> TLS | None:
     if len(missing) == len(files):
         return None
     if missing:
-        raise CommandError(f"{missing[0]} is missing: TLS takes all of {', '.join(files)}", ExitStatus.USAGE)
+        raise CommandError(f"{missing[0]} is missing: TLS needs all of {', '.join(files)}", ExitStatus.USAGE)
     try:
         tls = TLS(cert=arguments.tls_cert, key=arguments.tls_key, ca=arguments.tls_ca)
     except ConfigError as error:

@@ -132,7 +132,7 @@ async def _list(keys: Dict[Any], arguments: argparse.Namespace) -> None:
 
 def _put_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("key", metavar="KEY", help="where the value is put")
-    parser.add_argument("value", metavar="VALUE", help="a text; - reads it from standard input")
+    parser.add_argument("value", metavar="VALUE", help="a string; - reads it from standard input")
     parser.add_argument("--json", action="store_true", help="VALUE is JSON, as `aioraft get` prints it")
     any_seconds = functools.partial(seconds, most=math.inf)
     parser.add_argument("--ttl", metavar="SECONDS", type=any_seconds, help="delete the key after this time")
@@ -316,7 +316,9 @@ class _BackupObjects:
         decode = decoder(Any)
         first_chunk = next(chunks, b"")
         if not first_chunk.startswith(_SNAPSHOT_MAGIC):
-            raise CommandError(f"{error_prefix} no replicated objects: `aioraft backup` takes all", ExitStatus.REFUSED)
+            raise CommandError(
+                f"{error_prefix} no replicated objects: `aioraft backup` saves any state", ExitStatus.REFUSED
+            )
         header = decode(first_chunk[len(_SNAPSHOT_MAGIC) :])
         self._now: float = header["timestamp_ns"] / 1e9
         self.targets: dict[str, Replicated] = {}
@@ -462,7 +464,7 @@ class _Line:
         allowed_keys = _KEYS_BY_KIND[self.kind]
         if not {it for it in allowed_keys if it[-1] != "?"} <= record.keys() <= {it.rstrip("?") for it in allowed_keys}:
             raise LineError(
-                number, f"a line of a {self.kind} has object, kind, {', '.join(allowed_keys)} (? may be missing)"
+                number, f"a line of a {self.kind} has object, kind, {', '.join(allowed_keys)} (? marks an optional key)"
             )
         try:
             self.decoded = {key: from_json(value) for key, value in record.items()}
@@ -475,7 +477,7 @@ class _Line:
         except RecursionError as error:
             raise LineError(number, "its values are nested too deeply") from error
         if self.kind == "Dict" and not isinstance(self.decoded["key"], str):
-            raise LineError(number, "a key of a Dict is a text: other keys are for a Map")
+            raise LineError(number, "a key of a Dict must be a string: use a Map for other keys")
 
 
 def _is_hashable(key: object) -> bool:
@@ -564,7 +566,7 @@ async def _put_lines(arguments: argparse.Namespace, lines: list[_Line], kind_by_
     except (RaftError, TypeError, ValueError, OverflowError) as error:
         progress = f"the lines up to {last_imported} are imported" if last_imported else "nothing was imported"
         if last_sent > last_imported and isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
-            progress = f"the lines up to {last_sent} may be imported: compare before you repeat it"
+            progress = f"the lines up to {last_sent} may have been imported: check before you repeat it"
         raise CommandError(f"{error}; {progress}", exit_status_of(error)) from error
 
 
@@ -665,7 +667,7 @@ def from_json(value: Any, *, typed: bool = False) -> Any:
     if not tags or (typed and (len(mapping) > 1 or tags[0] not in _TAGS)):
         return {key: from_json(item, typed=typed) for key, item in mapping.items()}
     if len(mapping) > 1:
-        raise ValueError(f"{tags[0]} stands beside other keys: write such a dict as a $dict")
+        raise ValueError(f"{tags[0]} must be the only key of its object: write such a dict as a $dict")
     try:
         return _decode_tagged(tags[0], mapping[tags[0]], typed=typed)
     except (TypeError, AttributeError) as error:
@@ -683,7 +685,7 @@ def _decode_tagged(tag: str, value: Any, *, typed: bool) -> Any:
         case "$dict":
             return {to_hashable(from_json(key, typed=typed)): from_json(item, typed=typed) for key, item in value}
         case _:
-            raise ValueError(f"{tag} is not a form of a value: a dict with such a key is written as a $dict")
+            raise ValueError(f"{tag} is an unknown tag, or has a wrong value: write a dict with this key as a $dict")
 
 
 def to_hashable(key: Any) -> Any:
@@ -722,7 +724,7 @@ def _refuse_constant(constant: str) -> Any:
 def _refuse_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     mapping = dict(pairs)
     if len(mapping) < len(pairs):
-        raise ValueError("a key stands twice in an object")
+        raise ValueError("a key occurs twice in an object")
     return mapping
 
 

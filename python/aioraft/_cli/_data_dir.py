@@ -81,7 +81,7 @@ are many groups, they are only counted, by kind: --json lists all.
 def _unknown_group_message(wanted: str, report: Report) -> str:
     groups, data_dir = report["groups"], report["data_dir"]
     if not groups:
-        return f"{data_dir} has no group {wanted!r}, and no other one"
+        return f"{data_dir} has no group {wanted!r}, nor any other group"
     hint = (
         did_you_mean(wanted, [_group_name(it) for it in groups]) or f": `aioraft inspect --json {data_dir}` lists all"
     )
@@ -131,7 +131,7 @@ def _group_rows(groups: list[StoredGroup]) -> Iterator[tuple[object, ...]]:
 def _report_sections(report: Report) -> Iterator[tuple[str, list[str]]]:
     format_ = "nothing was written there yet" if report["format"] is None else f"format {report['format']}"
     if report["format"] is None and report["damage"]:
-        format_ = "of no format that can be read"
+        format_ = "its format cannot be read"
     in_use = "; a running node has it open" if report["locked"] else ""
     yield "directory", [f"{report['data_dir']}: {format_}{in_use}"]
     yield "damage", report["damage"] or ["none was found"]
@@ -198,7 +198,7 @@ def _member_lines(report: Report) -> Iterator[str]:
 
     if membership["members"]:
         # A group does not need the identities of the members with which it began.
-        no_identity = "not met yet" if report["group"] is None else ""
+        no_identity = "not known yet" if report["group"] is None else ""
         rows = (
             (
                 it["id"],
@@ -506,7 +506,7 @@ def _recover_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _run_recover(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.json and not arguments.yes:
-        raise CommandError("--json asks no questions: add --yes to have it done", ExitStatus.USAGE)
+        raise CommandError("--json asks no questions: add --yes to confirm", ExitStatus.USAGE)
     preview = _recover(arguments.data_dir, foresee=True)
     if not arguments.yes:
         sys.stdout.write(_recovery_warning(preview))
@@ -545,16 +545,16 @@ def _recovery_warning(preview: Recovery) -> str:
     if preview["commit"] < preview["last_index"]:
         new = f"entries after {preview['commit']}, which may never have been acknowledged, count as committed now"
     return f"""\
-Node {preview["id"]} becomes the only member of cluster {preview["cluster"]!r}; the nodes {lost} are out for good.
+Node {preview["id"]} becomes the only member of cluster {preview["cluster"]!r}; the nodes {lost} are removed for good.
 
   kept        every entry of this log: through {preview["last_index"]}, term {preview["last_term"]}{when}
-  may be lost what the others acknowledged and this node has not got, if there is any: this cannot be known from here
+  may be lost any entries that the others acknowledged and this node lacks: this cannot be known from here
   may be new  {new}{_lost_groups_warning(preview)}
-  the others  must not run: if a majority of them does, it goes on by itself, and there are two clusters from
-              now on. One that meets this node again stops; its data directory is to be removed, and it comes back as a
+  the others  must not run: if a majority of them does, it continues separately, and there are two clusters from
+              now on. One that connects to this node stops; delete its data directory, then add it again as a
               new member
 
-Of several directories that are left, take the one with the highest term, and among those the highest index
+If several data directories are left, use the one with the highest term, and among those the highest index
 (`aioraft inspect`). A copy of the directory as it is now is kept beside it, or where --copy says.
 """
 
@@ -597,7 +597,7 @@ def _report_recovered(recovery: Recovery) -> str:
     lost = ", ".join(map(str, recovery["lost"]))
     groups = _lost_groups_report(recovery)
     return f"""\
-node {recovery["id"]} is the only member of cluster {recovery["cluster"]!r} now; the nodes {lost} are out{groups}
+node {recovery["id"]} is the only member of cluster {recovery["cluster"]!r} now; the nodes {lost} are removed{groups}
 the directory as it was is at {recovery["copy"]}
 start the node, and then new members: `aioraft add`, `aioraft promote`
 """

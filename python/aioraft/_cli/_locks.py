@@ -76,7 +76,7 @@ def _add_lock_arguments(parser: argparse.ArgumentParser) -> None:
         help="give up if the lock was not free in this time; 0 takes it only if it is free (default: wait for ever)",
     )
     parser.add_argument(
-        "--note", metavar="TEXT", type=_parse_note, help="who wants it and why (default: host and command)"
+        "--note", metavar="TEXT", type=_parse_note, help="who requests the lock and why (default: host and command)"
     )
     parser.add_argument(
         "--ttl",
@@ -89,7 +89,7 @@ def _add_lock_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _parse_name(text: str) -> str:
     if "\0" in text:
-        raise argparse.ArgumentTypeError("NAME holds a zero byte")
+        raise argparse.ArgumentTypeError("NAME contains a zero byte")
     return check_argument(lambda: check_name(text))
 
 
@@ -472,7 +472,7 @@ def _show_locks(arguments: argparse.Namespace) -> ExitStatus:
         lines = [json.dumps({"locks": [dataclasses.asdict(it) for it in held], "more": is_truncated}, indent=2)]
     else:
         lines = columns(_table_of_locks(held)) if held else ["no lock is held"]
-        lines += ["and more, which have no room here"] if is_truncated else []
+        lines += ["and more: the list is truncated"] if is_truncated else []
     sys.stdout.write("".join(f"{line}\n" for line in lines))
     return ExitStatus.OK
 
@@ -523,7 +523,7 @@ _LOCKS = Subcommand(
     description="""\
 Shows who holds which lock, semaphore, election or timer, as far as the node that is asked knows.
 
-With --release the holder loses a lock, and the next in line gets it. The holder's work is cancelled, but the next
+With --release the holder loses a lock, and the next waiter gets it. The holder's work is cancelled, but the next
 holder may already have begun: so what the lock protects has to check the fencing token.
 A lock that was taken less than its time to live ago is not released yet: the error says when to try again.
 """,
@@ -575,7 +575,7 @@ def _show_clients(arguments: argparse.Namespace) -> ExitStatus:
         lines = [json.dumps({"clients": clients, "more": is_truncated, "troubles": errors}, indent=2)]
     else:
         lines = columns(_table_of_clients(clients)) if clients else ["no client is known"]
-        lines += ["and perhaps more, which have no room here"] if is_truncated else []
+        lines += ["and perhaps more: the list is truncated"] if is_truncated else []
         lines += [printable(error) for error in errors]
     sys.stdout.write("".join(f"{line}\n" for line in lines))
     return ExitStatus.OK

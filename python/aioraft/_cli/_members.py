@@ -91,7 +91,7 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
     yield "log", list(_log_lines(status))
     snapshot = f"of entry {status['snapshot_index']}, {format_bytes(status['snapshot_bytes'])}"
     yield "snapshot", [snapshot if status["snapshot_index"] else "none yet"]
-    yield "proposals", [f"{status['pending_proposals']} of this node under way, {status['reproposals']} sent again"]
+    yield "proposals", [f"{status['pending_proposals']} of this node pending, {status['reproposals']} sent again"]
     took = f"the last took {_format_ms(status['fsync_last_ns'])}, the longest {_format_ms(status['fsync_max_ns'])}"
     yield "fsyncs", [f"{status['fsyncs']}; {took}" if status["fsyncs"] else "none yet"]
     if status["groups"] is not None and status["groups"]["known"]:
@@ -175,7 +175,7 @@ def _table_of_members(membership: Members) -> Iterator[tuple[object, ...]]:
     yield ("node", "address", "role", "connection", "identity", *(("metadata",) if has_metadata else ()))
     for it in membership["members"]:
         metadata = ", ".join(f"{key}={value}" for key, value in it["metadata"].items())
-        identity = it["identity"] or "not met yet"
+        identity = it["identity"] or "not known yet"
         connection = "up" if it["connected"] else "down"
         address = it["address"] or "not known"
         yield (it["id"], address, role_of(it, membership), connection, identity, *((metadata,) if has_metadata else ()))
@@ -293,7 +293,7 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
         type=_parse_key_value,
         action="append",
         default=[],
-        help="a fact about the node, which all nodes can read; repeat the option for several",
+        help="metadata of the node, which all nodes can read; repeat the option for several",
     )
     add_node_arguments(parser, timeout=30)
 
@@ -408,7 +408,9 @@ def _transfer(arguments: argparse.Namespace) -> ExitStatus:
         arguments, lambda client, timeout: client.transfer_leader(to, timeout, arguments.group), changes=True
     )
     if to is not None and leader != to:
-        raise CommandError(f"node {leader} leads, not node {to}: another hand-over came first", ExitStatus.REFUSED)
+        raise CommandError(
+            f"node {leader} leads, not node {to}: another leadership transfer came first", ExitStatus.REFUSED
+        )
     what = "" if arguments.group is None else " group {1!r} of {0!r}".format(*arguments.group)
     sys.stdout.write(json.dumps({"leader": leader}) + "\n" if arguments.json else f"node {leader} leads{what}\n")
     return ExitStatus.OK
@@ -430,9 +432,11 @@ def _take_snapshot(arguments: argparse.Namespace) -> ExitStatus:
     text = f"a snapshot of entry {index} is on the node's disk"
     text += f", and those of {groups} group{'s' if groups > 1 else ''}" if groups else ""
     if failures:
-        more = f", and of {len(failures) - 1} others" if len(failures) > 1 else ""
+        more = f", nor of {len(failures) - 1} other groups" if len(failures) > 1 else ""
         name, error = failures[0]
-        raise CommandError(f"{text}; there is none of the group {name}: {error}{more}", exit_status_of_admin(error))
+        raise CommandError(
+            f"{text}; there is no snapshot of the group {name}: {error}{more}", exit_status_of_admin(error)
+        )
     if arguments.json:
         text = json.dumps({"index": index} | ({"groups": groups} if groups else {}))
     sys.stdout.write(f"{text}\n")

@@ -38,10 +38,10 @@ __all__ = [
 
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--config", metavar="FILE", help="what --example prints, changed as you need it")
+    parser.add_argument("--config", metavar="FILE", help="the settings file, in TOML; --example prints one")
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--id", metavar="ID", type=node_id, help="which of the file's members this node is")
-    which.add_argument("--name", metavar="NAME", help="what this node is called, where nodes find their places by name")
+    which.add_argument("--name", metavar="NAME", help="this node's name, if nodes get their ids by name (seeds)")
     parser.add_argument("--example", action="store_true", help="print an example file that explains all settings")
 
 
@@ -112,7 +112,7 @@ class Http:
         if self.url is not None and not (isinstance(self.url, str) and origin(self.url)):
             raise aioraft.ConfigError(f'http.url = {safe_repr(self.url)}: it must be such as "https://node-1.example"')
         if self.token is not None and not (isinstance(self.token, str) and self.token.isascii() and self.token.strip()):
-            raise aioraft.ConfigError("http.token must be a text in ASCII: a long one that cannot be guessed")
+            raise aioraft.ConfigError("http.token must be an ASCII string: a long one that cannot be guessed")
         if not isinstance(self.insecure, bool):
             raise aioraft.ConfigError(f"http.insecure = {safe_repr(self.insecure)}: it must be true or false")
         if not (self.insecure or self.token or self.is_local):
@@ -202,7 +202,7 @@ def read_settings(
     if "data_dir" not in node:
         raise aioraft.ConfigError("[node] has no data_dir: name a directory for this node only")
     if "id" not in node and "name" not in node:
-        raise aioraft.ConfigError("it does not say which node this is: add --id or --name, or one of them to [node]")
+        raise aioraft.ConfigError("it does not say which node this is: add --id or --name, or set one in [node]")
     placeholders = {key: node.get(key) for key in ("id", "name")}
     filled = {section: _fill_placeholders(values, placeholders) for section, values in sections.items()}
     return ServeSettings(
@@ -335,7 +335,9 @@ def _make_http(http: dict[str, Any]) -> Http:
 def _check_objects(objects: dict[str, Any]) -> dict[str, str]:
     for name, kind in objects.items():
         if name == KEYS:
-            raise aioraft.ConfigError(f"objects.{KEYS} is there always, as a dictionary of texts: choose another name")
+            raise aioraft.ConfigError(
+                f"objects.{KEYS} is reserved for the built-in dictionary of strings: choose another name"
+            )
         if not _OBJECT_NAME.fullmatch(name):
             raise aioraft.ConfigError(f"objects has the name {safe_repr(name)}: use letters, digits, '-' and '_'")
         if kind not in OBJECTS:

@@ -82,7 +82,7 @@ def _require_token(token: str) -> Any:
         is_guarded = request.path.strip("/").partition("/")[0] in ("keys", "objects")
         if is_guarded and not has_token(request.headers, token):
             raise web.HTTPUnauthorized(
-                text="this is for those who know the token: send the header 'Authorization: Bearer TOKEN'",
+                text="this is for callers with the token: send the header 'Authorization: Bearer TOKEN'",
                 headers={"WWW-Authenticate": "Bearer"},
             )
         return await handler(request)
@@ -97,7 +97,7 @@ async def _refuse_other_names(request: web.Request, handler: Handler) -> web.Str
     """
     host = request.url.host or ""
     if host != "localhost" and not is_loopback(host):
-        raise web.HTTPForbidden(text=f"ask for this at 127.0.0.1, not at {host}; with http.token any name will do")
+        raise web.HTTPForbidden(text=f"send this to 127.0.0.1, not at {host}; with http.token any host is accepted")
     return await handler(request)
 
 
@@ -120,7 +120,7 @@ async def _error_middleware(request: web.Request, handler: Handler) -> web.Strea
     except aioraft.ApplyError as error:
         return _error_response(request, 409, error.__cause__ or error, error.outcome)
     except aioraft.OutcomeUnknownError as error:  # its message recommends `key=`, which HTTP does not offer
-        text = "not done in time, but it may be done now or later: repeat only what may happen twice"
+        text = "timed out, but the change may have been made, or may still be: repeat it only if idempotent"
         return _error_response(request, 504, text, error.outcome)
     except aioraft.RaftError as error:
         is_certain = error.outcome in (None, aioraft.Outcome.NOT_COMMITTED)
@@ -140,7 +140,9 @@ async def _error_middleware(request: web.Request, handler: Handler) -> web.Strea
         return _error_response(request, 400, f"the body is not what its headers say: {error}")
     except Exception:
         _log.exception("%s %s failed", request.method, request.rel_url.raw_path)
-        return _error_response(request, 500, "this is a fault of aioraft, and its log says more: please report it")
+        return _error_response(
+            request, 500, "this is a bug in aioraft, and the node's log has details: please report it"
+        )
     if response.status >= 400 and isinstance(response, web.Response) and response.content_type == "text/plain":
         return _error_response(request, response.status, response.text or "", headers=response.headers)
     return response
@@ -229,7 +231,7 @@ async def _serve(node: aioraft.Node[Never], app: web.Application, http: Http) ->
         await asyncio.wait([node_task, got_signal], return_when=asyncio.FIRST_COMPLETED)
         _notify_systemd("STOPPING=1")
         if got_signal.done():
-            _log.info("a signal ends this process: requests under way are answered first")
+            _log.info("shutting down after a signal: requests in progress are answered first")
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_HAND_OVER_S):
                     await hand_over(node)
@@ -412,8 +414,8 @@ def key_routes(keys: Dict[str]) -> web.RouteTableDef:
         elif expected is not None and is_absent:
             raise web.HTTPBadRequest(text="expected and absent exclude each other: give one of them")
         elif not await keys.compare_and_set(key, expected, value, ttl):
-            reason = "there is one already" if expected is None else "its value is another one"
-            raise web.HTTPConflict(text=f"{key!r} stays as it is: {reason}")
+            reason = "there is one already" if expected is None else "it has a different value"
+            raise web.HTTPConflict(text=f"{key!r} was not changed: {reason}")
         return web.Response(status=204)
 
     @routes.delete("/keys/{key:.+}")

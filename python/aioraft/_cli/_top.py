@@ -41,7 +41,7 @@ __all__ = ["COMMANDS"]
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=5, json=False)
-    parser.add_argument("--once", action="store_true", help="print it once, as is done where there is no terminal")
+    parser.add_argument("--once", action="store_true", help="print it once, which is the default without a terminal")
 
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
@@ -283,7 +283,7 @@ def _why_no_leader(status: NodeStatus, running: int, voters: int) -> str | None:
     needed = voters // 2 + 1
     if running < needed:
         runs = "runs" if running == 1 else "run"
-        return f"the quorum is lost: {running} of {voters} voters {runs}, and nothing is decided until {needed} do"
+        return f"the quorum is lost: {running} of {voters} voters {runs}, and nothing is committed until {needed} do"
     return f"there is no leader: {status['trouble'] or 'one is being elected'}"
 
 

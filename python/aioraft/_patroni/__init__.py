@@ -35,6 +35,6 @@ def _import_patched(name: str) -> Any:
     try:
         module = importlib.import_module(name)
     except ModuleNotFoundError as error:
-        sys.exit(f"{error}: pip install 'aioraft[patroni]' brings what is missing")
+        sys.exit(f"{error}: pip install 'aioraft[patroni]' installs what is missing")
     sys.modules["patroni.dcs.raft"] = importlib.import_module(".raft", __package__)
     return module

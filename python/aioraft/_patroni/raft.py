@@ -350,7 +350,9 @@ class Controller(AbstractPatroniDaemon):  # type: ignore[misc]  # Patroni has no
         try:
             settings = Settings.read(config.get("raft") or {})
             if settings.own is None:
-                raise ConfigError("raft.self_addr is missing: it is where the other machines reach this one's node")
+                raise ConfigError(
+                    "raft.self_addr is missing: set it to the address at which other machines reach this node"
+                )
             settings.tls(is_node=True)
         except ConfigError as error:
             sys.exit(str(error))

@@ -138,7 +138,7 @@ class Admin:
                 return answer_file(name)
             case _:
                 known = ", ".join(["healthz", "readyz", "status", "metrics", "locks", "groups", "events", *COMMANDS])
-                return text_answer(404, f"there is {known}, and the dashboard at {request.mount}")
+                return text_answer(404, f"the paths are {known}, and the dashboard is at {request.mount}")
 
     async def _readiness(self) -> Answer:
         if Recorder.of(self._node).is_leaving:
@@ -182,7 +182,7 @@ def has_token(headers: Mapping[str, str], token: str) -> bool:
     return kind.lower() == "bearer" and hmac.compare_digest(_encoded(given.strip()), _encoded(token))
 
 
-_IS_CLIENT_MESSAGE: Final = "this process is a client of the cluster: ask one that has a node"
+_IS_CLIENT_MESSAGE: Final = "this process is a client of the cluster: ask a process that runs a node"
 
 
 async def answer_command(node: Calls[Any], request: Request, token: str | None) -> Answer:
@@ -199,7 +199,7 @@ async def answer_command(node: Calls[Any], request: Request, token: str | None) 
     except ValueError as error:  # this includes ConfigError and invalid JSON
         return text_answer(400, str(error))
     except RecursionError:  # raised by the JSON parser, or by the checks of the parsed value
-        return text_answer(400, "the body has too many lists or objects inside each other")
+        return text_answer(400, "the body's lists or objects are nested too deeply")
     except TimeoutError as error:
         return _failed_command(504, error)
     except (MembershipError, TransferError, SnapshotError) as error:
@@ -218,7 +218,7 @@ async def _snapshot(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any
 
 async def _change_members(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:
     if not isinstance(_allow_only(arguments, "changes", "force").get("changes"), list):
-        raise ConfigError('the members change by {"changes": [{"promote": 4}, ...]}')
+        raise ConfigError('the body must have the form {"changes": [{"promote": 4}, ...]}')
     if not isinstance(force := arguments.get("force", False), bool):
         raise ConfigError("force must be true or false")
     done = await node.change_members(map(_parse_change, arguments["changes"]), force=force)
@@ -743,10 +743,10 @@ STATUSES: Final[tuple[tuple[type[RaftError], int, str], ...]] = (
     (Compacted, 410, "these entries are no longer stored: read the current state, then continue from there"),
     (MembershipTimeoutError, 503, _TRY_AGAIN),
     (AppliedWithoutResultError, 409, "this was done already, and its result is not known here"),
-    (SnapshotError, 409, "there can be no snapshot now"),
+    (SnapshotError, 409, "a snapshot cannot be taken now"),
     (TransferError, 409, "no other node can lead now"),
     (MembershipError, 409, "the members cannot be changed like that now"),
-    (LockTimeoutError, 503, "what this needs is in use: try again"),
+    (LockTimeoutError, 503, "a lock that this request needs is held: try again"),
     (NotCommittedError, 503, _TRY_AGAIN),
     (ReadTimeoutError, 503, _TRY_AGAIN),
     (NodeClosedError, 503, _TRY_AGAIN),

@@ -109,7 +109,7 @@ async def _exit_if_disk_fails(node: Calls[Any]) -> None:
         await node.wait_stopped()
     except FatalError as error:
         if error.needs_new_process:
-            _log.critical("this process ends, so that its supervisor starts another one for its node")
+            _log.critical("this process exits, so that its supervisor restarts the node in a new process")
             # Raise SystemExit from a callback, because this task would keep the exception as its result.
             asyncio.get_running_loop().call_soon(_exit)
     except RaftError:  # the node was closed before this task ran

@@ -315,7 +315,7 @@ class Claims:
             async with asyncio.timeout(_HOLDERS_TIMEOUT_S):
                 held = [str(holder_from_core(row)) for row in await self._core.locks(_HOLDERS_SHOWN_MAX, name)]
         except (TimeoutError, RaftError):
-            return ", and no node has answered who holds it"
+            return ", and no node has reported its holder"
         return f": held by {' and '.join(held)}" if held else ""
 
     def _new_claim(self, what: str, ttl: float, note: str) -> Claim:

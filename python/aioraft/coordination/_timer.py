@@ -250,7 +250,7 @@ class Timer(AsyncIterator[Tick]):
         just being claimed is then treated as if its node had died: see `missed`.
         """
         if self._has_waiter:
-            raise ReentrantCallError(f"two tasks wait for the timer {self._name!r} at once: make one for each")
+            raise ReentrantCallError(f"two tasks wait for the timer {self._name!r} at once: make one for each task")
         self._has_waiter = True
         self._set_idle_timeout(None)
         try:

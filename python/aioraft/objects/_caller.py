@@ -357,7 +357,7 @@ class Caller:
                 try:
                     self._pending_note = self._core.propose(note, None, NOTE)
                 except ProposalTooLargeError as error:
-                    self._note_error = f"the first values of this node's objects are too large together: {error}"
+                    self._note_error = f"the initial values of this node's objects are too large together: {error}"
                     return
                 self._pending_note.add_done_callback(lambda note: note.cancelled() or note.exception())
 

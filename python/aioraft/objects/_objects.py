@@ -69,7 +69,9 @@ class Answers:
             case ["query", target, query, arguments]:
                 return self._query(self._target(target), query, arguments)
             case other:
-                raise ConfigError(f"the client asks for {safe_repr(other)}, which a newer aioraft has written: upgrade")
+                raise ConfigError(
+                    f"the client asks for {safe_repr(other)}, which needs a newer aioraft: upgrade the nodes"
+                )
 
     def _target(self, name: str) -> Replicated:
         if name not in self._targets:
@@ -120,8 +122,8 @@ class Answers:
 
 def _unknown_method_error(target: Replicated, method: str) -> ConfigError:
     return ConfigError(
-        f"the nodes do not know {method} of {target._name!r}, which is a {type(target).__name__} there, as this client "
-        "calls it: use the same class, and upgrade nodes before their clients"
+        f"the nodes do not know {method} of {target._name!r}, which is a {type(target).__name__} there, in the form "
+        "that this client calls: use the same class, and upgrade nodes before their clients"
     )
 
 
@@ -282,7 +284,7 @@ class Objects(StateMachine[Any]):
                 "have used: start it with the same objects, in a build that is not older"
             )
         return ObjectsMismatch(
-            f"{method.signature.what} takes other arguments on this node than where it was called, in the same version "
+            f"{method.signature.what} takes other arguments on this node than on the caller, both in version "
             f"{method.version}: give a changed command the next version ({error}). Run the newest build on this node"
         )
 
@@ -368,7 +370,9 @@ def _check_state_machine(machine: StateMachine[Any]) -> None:
     if isinstance(machine, Objects):
         raise ConfigError("state_machine is an Objects itself: pass all objects to one Objects")
     if not has_snapshot(machine):
-        raise ConfigError(f"state_machine = {safe_repr(machine)} has no snapshot(), which it needs beside objects")
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)} has no snapshot(), which it needs when used with objects"
+        )
     if _overrides(machine, "durable_applied"):
         raise ConfigError(
             f"state_machine = {safe_repr(machine)} is durable by itself, and objects are not: what it has applied "
@@ -447,8 +451,8 @@ class SnapshotCodec:
             )
         elif machine is not None:
             raise ConfigError(
-                "the snapshot holds the state of a state_machine, which this node was not given: keep one with the "
-                "same snapshots, also if it gets no more commands"
+                "the snapshot holds the state of a state_machine, which this node was not given: give it one that "
+                "can restore that state, even if it gets no more commands"
             )
         return entry, saved
 
@@ -599,7 +603,7 @@ def read_fields(target: Replicated, fields: Fields) -> Any:
         except ValueError as error:
             raise ConfigError(
                 f"an earlier build of the program has stored {type(target).__name__}.{name} with another type "
-                f"({error}): give the field a name that none has had"
+                f"({error}): give the field a name never used before"
             ) from error
     return decoder(Any)(fields[_SAVED_KEY])
 
@@ -607,7 +611,7 @@ def read_fields(target: Replicated, fields: Fields) -> Any:
 def _unreadable_field_error(target: Replicated, name: str, error: Exception) -> TypeError:
     value = describe_type(getattr(target, name))
     return TypeError(
-        f"{type(target).__name__}.{name} is {value}, which cannot be read again as what is declared: {error}"
+        f"{type(target).__name__}.{name} is {value}, which cannot be decoded as its declared type: {error}"
     )
 
 

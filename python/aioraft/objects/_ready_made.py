@@ -264,7 +264,7 @@ class Counter(Replicated):
 
     def _set(self, total: int) -> None:
         if not -(2**63) <= total < 2**63:
-            raise OverflowError(f"{total} is more than a snapshot can hold")
+            raise OverflowError(f"{total} needs over 64 bits, which is more than a snapshot can hold")
         self.total = total
 
 

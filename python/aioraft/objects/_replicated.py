@@ -361,7 +361,7 @@ class Command(Generic[P, R]):
         """
         if not 0 < version < self.version or version in self.functions:
             raise ConfigError(
-                f"{self.name}.before({version}): it must be a version in front of {self.version}, and each once"
+                f"{self.name}.before({version}): it must be a version below {self.version}, and each once"
             )
 
         def register(function: Callable[Concatenate[Any, Q], R]) -> Callable[Concatenate[Any, Q], R]:
@@ -724,7 +724,7 @@ class Schema:
         if name not in self.names and name not in _INTERNAL:
             raise ConfigError(
                 f"{self._kind}.{name} is not declared, so no snapshot would hold it: write `{name}: <its type>` into "
-                "the body of the class, with Local[...] if it is each node's own"
+                "the body of the class, with Local[...] if it is not replicated"
             )
         return value
 

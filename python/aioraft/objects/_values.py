@@ -72,8 +72,8 @@ _UNFROZEN: Final = _Unfrozen()
 def frozen_state_error(what: str) -> ConfigError:
     """Return the error for a change outside of a command, which only this node would have."""
     return ConfigError(
-        f"{what} was to be changed on this node only: the state is changed inside commands, which run on every node; "
-        "write a method with @aioraft.command, and await it. What is each node's own is declared as Local[...]"
+        f"{what} would be changed on this node only: the state is changed inside commands, which run on every node; "
+        "write a method with @aioraft.command, and await it. Declare fields that are not replicated as Local[...]"
     )
 
 
@@ -183,7 +183,7 @@ class Table(MutableMapping[K, V]):
                 if keys is self._added or key not in self._deleted:
                     yield key
                     if self._keys_version != keys_version:
-                        raise RuntimeError("keys of a Table came or went during its iteration: go over list(table)")
+                        raise RuntimeError("keys of a Table changed during iteration: iterate over list(table)")
 
     def clear(self) -> None:
         if self._home.is_frozen:
@@ -320,7 +320,7 @@ def _msgspec() -> types.ModuleType:
         import msgspec
     except ImportError as error:
         raise ImportError(
-            "replicated objects are written by msgspec, which is not installed: pip install 'aioraft[objects]'"
+            "replicated objects are encoded with msgspec, which is not installed: pip install 'aioraft[objects]'"
         ) from error
     return msgspec
 
@@ -373,7 +373,7 @@ def check_encodable(hint: Any, what: str, *, sets: bool = False) -> None:
             )
         if not sets and isinstance(part, (inspect.SetType, inspect.FrozenSetType)):
             raise ConfigError(
-                f"{what} holds a set, whose order is another one on every node: use dict[..., None], a list, or a Table"
+                f"{what} holds a set, whose order differs between nodes: use dict[..., None], a list, or a Table"
             )
 
 

@@ -781,7 +781,7 @@ def _call_on_loop_thread(function: Callable[..., Any], args: tuple[Any, ...]) ->
     if inspect.iscoroutine(result):
         result.close()
         raise ReentrantCallError(
-            "this call would block the event loop's thread, on which it must run itself: make it from another thread"
+            "this call would block the event loop that must carry it out: call it from another thread"
         )
     return result
 

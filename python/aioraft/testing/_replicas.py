@@ -188,7 +188,7 @@ class AgreementChecker:
     def record_stop(self, replica: Replica[Any], entry: Entry, message: str, error: BaseException | None) -> None:
         """Record that a node has stopped at an entry. Raise `Disagreement` if it has stopped there before."""
         self.stops += 1
-        check = "a node that was started again goes on"
+        check = "a restarted node keeps running"
         self.last_stop = Disagreement(check, entry, f"{message}\nNode {replica.node} kept stopping.", error)
         where = (replica.node, entry.index)
         if where in self._stopped_at:

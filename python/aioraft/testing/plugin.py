@@ -363,7 +363,7 @@ def _entry_fields(line: str) -> list[str]:
 
 def _different_outcome_error(item: pytest.Item, seed: int, entry: Entry, line: str, other: str) -> SimulationError:
     (*_, state, outcome), (*_, other_state, other_outcome) = line.split(" ", 4), other.split(" ", 4)
-    check, what, one, two = "apply is deterministic", "came to", outcome, other_outcome
+    check, what, one, two = "apply is deterministic", "had the outcome", outcome, other_outcome
     if outcome == other_outcome:
         check, what, one, two = "replicas agree on the state", "left a snapshot() of digest", state, other_state
     details = (
@@ -375,7 +375,7 @@ def _different_outcome_error(item: pytest.Item, seed: int, entry: Entry, line: s
 
 def _different_commands_error(item: pytest.Item, seed: int) -> SimulationError:
     details = (
-        "In a process with another PYTHONHASHSEED and time zone its commands are other ones: draw them from the "
+        "In a process with another PYTHONHASHSEED and time zone the test's commands differ: draw them from the "
         "`random.Random` that `command` is given, and from nothing else."
     )
     return _error(item, "the seed decides what the test does", seed, None, details)

@@ -74,7 +74,8 @@ impl Driver {
         let AdminRequest { number, timeout_ms, ask } = request;
         let caller = Caller { connection, number };
         if self.node.is_closing() {
-            return self.answer(caller, Err(Problem::new(ProblemKind::Closed, "this node closes: ask another one")));
+            return self
+                .answer(caller, Err(Problem::new(ProblemKind::Closed, "this node is closing: ask another one")));
         }
         let deadline_ns = clock::boottime_ns().saturating_add(timeout_ms.saturating_mul(1_000_000));
         let answer = match ask {
@@ -165,7 +166,7 @@ impl Driver {
             Err(problem) => return self.answer(caller, Err(problem)),
         };
         let Release { name: lock, token, .. } = release;
-        tracing::warn!(node = self.id, group, lock, token, "an operator takes {lock:?} away from its holder");
+        tracing::warn!(node = self.id, group, lock, token, "an operator releases the lock {lock:?} by force");
         let call = self.admin_calls.begin(caller);
         if let Some(replica) = self.node.replica_of(group) {
             replica.engine.handle_proposal(call, command, deadline_ns);
@@ -199,7 +200,7 @@ impl Driver {
         if held_ns < ttl_ns {
             let left = Duration::from_nanos(ttl_ns - held_ns).as_secs_f64();
             return refused(format!(
-                "{name:?} is held for less than its time to live, and its holder cannot be warned in time: try again in \
+                "{name:?} was granted less than its ttl ago, and its holder cannot be warned in time: try again in \
                  {left:.1} s"
             ));
         }
@@ -221,7 +222,7 @@ impl Driver {
             ));
         }
         let leader_address = self.node.address_of(owner, &self.network);
-        let reason = format!("node {owner} holds {name:?}, and only it can release it: ask at {leader_address}");
+        let reason = format!("node {owner} holds {name:?}, and only that node can release it: ask at {leader_address}");
         Err(Problem { leader: owner, leader_address, ..Problem::new(ProblemKind::NotLeader, reason) })
     }
 
@@ -446,11 +447,12 @@ fn failure_to_problem(failure: Failure) -> Problem {
         Failure::TimedOutUnsent { reason } => (ProblemKind::TimedOut, format!("it was not done in time: {reason}")),
         Failure::TimedOut => {
             let reason =
-                "the deadline passed, but the request may take effect, now or later: look before you try again";
+                "the deadline passed, but the request may take effect, now or later: check its outcome before you \
+                 retry";
             (ProblemKind::Unknown, reason.into())
         }
         Failure::ChangeTimedOut { reason } => {
-            let reason = format!("the deadline passed ({reason}), but it may still take effect: repeat the request");
+            let reason = format!("the deadline passed ({reason}), but the change may still take effect: repeat it");
             (ProblemKind::Unknown, reason)
         }
         Failure::Unknown { reason } => (ProblemKind::Unknown, reason),
@@ -462,9 +464,11 @@ fn failure_to_problem(failure: Failure) -> Problem {
             let reason = format!("it was done at or before index {index}, but its result is lost: check the state");
             (ProblemKind::Unknown, reason)
         }
-        Failure::ClosedUnsent => (ProblemKind::Closed, "the node closed before it was done: ask another one".into()),
+        Failure::ClosedUnsent => {
+            (ProblemKind::Closed, "the node closed before the request ran: ask another one".into())
+        }
         Failure::Closed => {
-            (ProblemKind::Unknown, "the node closed while it was under way: look before you try again".into())
+            (ProblemKind::Unknown, "the node closed during the request: check its outcome before you retry".into())
         }
     };
     Problem::new(kind, reason)

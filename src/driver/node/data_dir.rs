@@ -66,7 +66,7 @@ impl DataDir {
         }
         self.removals.spawn_blocking(move || {
             if let Err(error) = in_use.remove_others(store.as_ref()) {
-                tracing::warn!(node, "a snapshot that is not needed any more stays on the disk: {error}");
+                tracing::warn!(node, "cannot remove an unused snapshot: {error}");
             }
         });
     }

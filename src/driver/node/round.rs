@@ -113,7 +113,7 @@ impl Environment for Driver {
                     self.groups.close(group, reason);
                     self.end_backups_of(group);
                 }
-                Output::RemoveSnapshots { keep: but } => self.data.remove_snapshots(self.id, but),
+                Output::RemoveSnapshots { keep } => self.data.remove_snapshots(self.id, keep),
                 Output::LearnAddress { peer, source, address } => self.network.learn_address(peer, source, &address),
                 Output::StopDialling(peer) => self.network.stop_dialling(peer),
                 Output::ClearGuesses => self.network.clear_guesses(),

@@ -112,11 +112,7 @@ impl Driver {
     }
 
     /// Updates the status of a group other than the first one.
-    pub(super) fn update_group_status(
-        &self,
-        group: GroupId,
-        GroupPort { port, status_version: shown, .. }: &GroupPort,
-    ) {
+    pub(super) fn update_group_status(&self, group: GroupId, GroupPort { port, status_version, .. }: &GroupPort) {
         let Some(replica) = self.node.group(group) else { return };
         let newest = GroupStatusVersion {
             changes: self.reported.changes,
@@ -124,7 +120,7 @@ impl Driver {
             leader: replica.engine.leader(),
             ticks: self.node.ticks(),
         };
-        let before = shown.replace(Some(newest));
+        let before = status_version.replace(Some(newest));
         // Many groups may be in use, so a status may be a tick old. But a group that rests (rule G3) gets no more
         // ticks, so its status is updated now.
         if before == Some(newest) && self.node.is_group_awake(group) {
@@ -151,7 +147,8 @@ impl Driver {
             return None;
         }
         let (local_address, advertised) = (self.network.local_address(), self.node.own_address(&self.network));
-        let loopback_note = if local_address.ip().is_loopback() { ", which only its own machine reaches" } else { "" };
+        let loopback_note =
+            if local_address.ip().is_loopback() { ", which only its own machine can reach" } else { "" };
         let reason = format!(
             "no other node has ever been able to connect to this one: it listens at {local_address}{loopback_note}, \
              and advertises {advertised}; correct listen= or advertise=, publish the port, or open the firewall"
@@ -192,7 +189,7 @@ impl Driver {
             tracing::warn!(
                 node = self.id,
                 limit,
-                "this leader takes no more commands until a majority has caught up: {max_bytes} bytes are not \
+                "this leader accepts no more commands until a majority has caught up: {max_bytes} bytes are not \
                  committed (Config.max_uncommitted_bytes)"
             );
         }

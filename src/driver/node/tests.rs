@@ -554,7 +554,7 @@ fn every_message_that_panics_raft_rs_is_dropped_and_both_sides_log_it() {
     let expected = [
         "a field has a value that its type of message cannot have",
         "a message of this type never comes from the network",
-        "it presumes entries that are not in this node's log",
+        "it commits entries that are not in this node's log",
     ];
     assert_eq!(reasons, expected);
     let there = log.lines("node 2 drops what this node sends: a field has a value");
@@ -566,7 +566,7 @@ fn every_message_that_panics_raft_rs_is_dropped_and_both_sides_log_it() {
 }
 
 #[test]
-fn decision_3_a_failed_log_stops_the_node_without_answers() {
+fn a_failed_log_stops_the_node_without_answers() {
     run(async {
         let mut rig = Rig::new(1);
         rig.until("leads", |rig| rig.driver.node.replica.engine.status().role == "leader").await;
@@ -593,7 +593,7 @@ fn decision_3_a_failed_log_stops_the_node_without_answers() {
 }
 
 #[test]
-fn decision_3_a_failed_log_is_named_as_the_reason_of_the_end() {
+fn a_failed_log_is_named_as_the_reason_of_the_end() {
     run(async {
         let rig = Rig::new(1);
         rig.log_fails.store(true, Ordering::SeqCst);

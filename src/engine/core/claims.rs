@@ -134,8 +134,8 @@ impl Engine {
             Verdict::SessionEnded => Failure::Refused { reason: "the client's session has ended".into() },
             Verdict::TooManyKeys => Failure::Refused {
                 reason: format!(
-                    "the cluster remembers {KEYS_MAX} keys already (keys), and takes no command with a new key: propose without \
-                     a key, or lower Config.key_lifetime"
+                    "the cluster remembers {KEYS_MAX} keys already (keys), and refuses commands with a new key: \
+                     propose without a key, or lower Config.key_lifetime"
                 ),
             },
         };

@@ -30,10 +30,10 @@ pub(super) struct Elections {
 impl Elections {
     pub fn new(settings: &EngineSettings, first_election_ticks: usize) -> Self {
         let timeout = ElectionTimeout::new(settings.seed, settings.election_ticks);
-        let succession = EarlyCampaign::new(settings.seed, settings.election_timeout_ns);
+        let early_campaign = EarlyCampaign::new(settings.seed, settings.election_timeout_ns);
         Self {
             timeout,
-            early_campaign: succession,
+            early_campaign,
             first_election_ticks,
             refused_pre_vote: None,
             leadership: Leadership::default(),

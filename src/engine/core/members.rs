@@ -247,7 +247,7 @@ impl Engine {
         let still_in_groups = plan.removed().find(|id| has_groups && !self.peers.departed.contains(id));
         if let Some(id) = still_in_groups {
             if !mutants::on(Mutant::RemoveFromClusterFirst) {
-                return Err(format!("node {id} leaves all other groups before it is removed"));
+                return Err(format!("node {id} must leave all other groups before it is removed"));
             }
         }
         let raft = &self.raw.raft;
@@ -260,7 +260,7 @@ impl Engine {
         if conf.voters.contains(&self.id) && !plan.voters.contains(&self.id) {
             // The next leader appends the change (rule M2).
             self.transfers.transfer_away(plan.voters.clone(), &self.calls.transfers);
-            return Err("the leader transfers leadership before it is removed".into());
+            return Err("the leader must transfer leadership before it is removed".into());
         }
         Ok(plan)
     }

@@ -136,7 +136,7 @@ impl Engine {
             // then its caller would not learn the result (rule S5).
             let awaits_snapshot = |header: &Header| header.kind.has_result() && behind.contains(&header.origin);
             let deferred = forwarded.iter().map(Command::header).filter(awaits_snapshot).collect::<Vec<_>>();
-            self.reject(deferred, "the leader sends this node a snapshot first", RetryAdvice::Later);
+            self.reject(deferred, "the leader must send this node a snapshot first", RetryAdvice::Later);
             forwarded.retain(|command| !awaits_snapshot(&command.header()));
         }
         if forwarded.is_empty() {
@@ -161,7 +161,7 @@ impl Engine {
             if self.append(leading, forwarded, now) {
                 leading.broadcast.record_forwarded(first..=self.raw.raft.raft_log.last_index());
             } else {
-                self.reject(headers, "the leader takes no proposals at the moment", RetryAdvice::Later);
+                self.reject(headers, "the leader is not accepting proposals at the moment", RetryAdvice::Later);
             }
         }
         if !excess.is_empty() {

@@ -147,7 +147,7 @@ impl Engine {
             _ => {
                 let refusal =
                     self.calls.wait_reasons.refusal.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
-                let reason = format!("the leader took no proposals{refusal}");
+                let reason = format!("the leader did not accept proposals{refusal}");
                 [reason.into(), "a majority did not answer in time".into()]
             }
         }

@@ -239,7 +239,7 @@ fn a_malformed_call_is_refused_before_it_becomes_a_command() {
 }
 
 #[test]
-fn a_former_host_is_no_voter_and_may_return_with_its_directory() {
+fn a_former_group_host_is_not_a_voter_and_can_rejoin_only_with_the_same_directory() {
     let mut members = three();
     let withdraw = [Change::PlacementVersion(9), Change::Withdraw(3)];
     let plan = members.plan(&conf(&[1, 2, 3], &[]), &withdraw).unwrap();

@@ -96,16 +96,16 @@ impl Window {
 
     pub fn push(&mut self, Waiter { token, deadline_ns }: Waiter, command: Command) {
         self.first_due = self.first_due.min(self.numbers().end);
-        let (attempt, attempts, refused, refusals, late) = (Attempt::Due, 0, 0, 0, 0);
+        let (attempt, attempts, refused_attempts, refusals_in_a_row, unanswered_in_a_row) = (Attempt::Due, 0, 0, 0, 0);
         let pending = NumberedProposal {
             token,
             command,
             deadline_ns,
             attempt,
             attempts,
-            refused_attempts: refused,
-            refusals_in_a_row: refusals,
-            unanswered_in_a_row: late,
+            refused_attempts,
+            refusals_in_a_row,
+            unanswered_in_a_row,
         };
         self.slots.push_back(Some(pending));
         self.pending += 1;

@@ -161,7 +161,7 @@ fn a_follower_wrong_about_its_leaders_end_does_not_depose_it() {
 }
 
 #[test]
-fn a_leader_whose_connections_have_broken_is_not_forgotten() {
+fn broken_connections_to_the_leader_do_not_start_an_early_election() {
     let mut world = TestCluster::led_by(1, 3);
     world.isolate(1);
     for id in 2..=3 {

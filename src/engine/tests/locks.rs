@@ -196,7 +196,7 @@ fn c2_claims_travel_in_snapshots_and_waiters_are_notified() {
 }
 
 #[test]
-fn s5_a_lock_that_is_known_from_a_snapshot_only_is_had() {
+fn s5_an_acquire_succeeds_when_its_grant_arrives_only_in_a_snapshot() {
     let mut world = TestCluster::led_by(1, 3);
     let acquire = CoordinationAction::Acquire {
         claim: 30,

@@ -108,14 +108,13 @@ impl Node {
     ) -> Result<bool, Fault> {
         let Some(local) = self.groups.replicas.get_mut(&group) else { return Ok(true) };
         let Application::Open(_) = local.application else { return Ok(true) };
-        let DeliveryLimits { queue_bytes_max: most, batch_bytes: batch } =
-            local.replica.delivery_limits(&self.settings.tuning);
-        let room = match *queued_total < most {
+        let DeliveryLimits { queue_bytes_max, batch_bytes } = local.replica.delivery_limits(&self.settings.tuning);
+        let room = match *queued_total < queue_bytes_max {
             true => DeliveryLimits {
-                queue_bytes_max: (most / QUEUE_DIVISOR).max(1),
-                batch_bytes: batch.min(most / QUEUE_DIVISOR),
+                queue_bytes_max: (queue_bytes_max / QUEUE_DIVISOR).max(1),
+                batch_bytes: batch_bytes.min(queue_bytes_max / QUEUE_DIVISOR),
             },
-            false => DeliveryLimits { queue_bytes_max: 1, batch_bytes: batch.min(SMALL_BATCH_BYTES) },
+            false => DeliveryLimits { queue_bytes_max: 1, batch_bytes: batch_bytes.min(SMALL_BATCH_BYTES) },
         };
         let waiting = local.replica.deliver_entries(queued, room, &mut self.outputs)?;
         *queued_total += waiting - queued;

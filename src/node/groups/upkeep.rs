@@ -151,7 +151,7 @@ impl Node {
             }
         }
         let (group, to) = chosen?;
-        tracing::debug!(node = me, group, to, "node {to} should lead group {group}, because it has less to do");
+        tracing::debug!(node = me, group, to, "node {to} should lead group {group}, because its load is lower");
         self.groups.wake(group);
         chosen
     }
@@ -180,7 +180,7 @@ impl Node {
             (is_absent != table.absent.contains(&node)).then_some((node, is_absent))
         });
         if let Some((node, is_absent)) = absence_change.filter(|_| !self.groups.is_table_change_pending) {
-            let what = if is_absent { "is out of reach, so its copies of groups move" } else { "has returned" };
+            let what = if is_absent { "is unreachable, so its group replicas move" } else { "has returned" };
             tracing::info!(node = self.id, peer = node, "node {node} {what}");
             self.change_table(&group_table::TableAction::Absent { node, is_absent });
         }

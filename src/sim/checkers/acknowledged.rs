@@ -45,7 +45,7 @@ impl Checker for Acknowledged {
                 }
                 for (index, call) in self.answered.range(previous + 1..=*through) {
                     if newly_applied.get(index) != Some(call) {
-                        return Err(format!("call {call} was answered at {index}, and it went on without it"));
+                        return Err(format!("call {call} was answered at {index}, but this node skipped it"));
                     }
                 }
             }
@@ -62,7 +62,9 @@ impl Checker for Acknowledged {
         // Another checker (`recovery`) requires that all nodes get that far.
         let furthest = ending.healthy.iter().filter_map(|(_, final_state)| *final_state).map(|it| it.application).max();
         match furthest.filter(|furthest| furthest < index) {
-            Some(furthest) => Err(format!("call {call} was answered at {index}, and all end at {furthest} or before")),
+            Some(furthest) => {
+                Err(format!("call {call} was answered at {index}, but all nodes end at {furthest} or before"))
+            }
             None => Ok(()),
         }
     }

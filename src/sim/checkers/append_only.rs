@@ -36,7 +36,7 @@ impl Checker for AppendOnly {
                     let first = entries.first().map_or(0, |entry| entry.index);
                     if first <= before {
                         return Err(format!(
-                            "leader in term {term}, it wrote entry {first} again: its log ended at {before}"
+                            "the leader of term {term} wrote entry {first} again: its log ended at {before}"
                         ));
                     }
                 }

@@ -83,7 +83,7 @@ impl Checker for Bounds {
             return Err(format!("its session's bitmap has {} words for {span} sequence numbers", sizes.session_words));
         }
         if sizes.proposals > *open_calls {
-            return Err(format!("it holds {} proposals, and {open_calls} calls are open", sizes.proposals));
+            return Err(format!("it holds {} proposals, but {open_calls} calls are open", sizes.proposals));
         }
         let grows = self
             .last_kept_entries
@@ -97,7 +97,7 @@ impl Checker for Bounds {
             && context.now - *self.too_long_since.entry(context.machine).or_insert(context.now) > COMPACTED_WITHIN
         {
             let kept = sizes.kept_entries;
-            return Err(format!("its log holds {kept} entries that are applied, and {allowed} would do"));
+            return Err(format!("its log holds {kept} applied entries, but at most {allowed} are allowed"));
         }
         let unapplied = sizes.buffered_bytes.saturating_sub(sizes.largest_buffered_bytes);
         if unapplied > self.unapplied_bytes_max || sizes.cached_bytes > self.cached_bytes_max {

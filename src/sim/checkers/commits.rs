@@ -32,7 +32,9 @@ impl Checker for Commits {
             MachineEvent::Commits { after, through, entries } => {
                 let reached = self.applied_indexes.get(&context.machine).copied().unwrap_or(0);
                 if through > after && *through > reached {
-                    return Err(format!("it read through {through}, and has applied through {reached}"));
+                    return Err(format!(
+                        "commits() read through {through}, but the node applied only through {reached}"
+                    ));
                 }
                 let read = entries.iter().map(|entry| (entry.index, hash_of(entry.command.as_bytes())));
                 let range = after + 1..(*through).max(*after) + 1;

@@ -34,7 +34,7 @@ impl Checker for Completeness {
                 // The leader may have compacted this entry: then its snapshot contains it.
                 let is_compacted = index < context.logs.begin_index(context.machine);
                 if committed_term < *term && !is_compacted && leader_hash != Some(chain) {
-                    return Err(format!("leader in term {term}, it lacks what was committed through {index}"));
+                    return Err(format!("the leader of term {term} lacks entries committed through {index}"));
                 }
             }
             _ => {}

@@ -22,7 +22,7 @@ impl Checker for ExactlyOnce {
         match event {
             MachineEvent::Applied { applied } => {
                 let Some((call, _)) = decode(applied.command.payload()) else {
-                    return Err(format!("entry {} is of no client", applied.index));
+                    return Err(format!("entry {} was proposed by no client", applied.index));
                 };
                 let first = *self.applied.entry(call).or_insert(applied.index);
                 if first != applied.index {

@@ -25,13 +25,14 @@ impl Checker for Followers {
             let before = before.filter(|(in_term, _)| in_term == term).map_or(0, |(_, matched)| matched);
             if peer.matched < before || peer.matched > *last {
                 return Err(format!(
-                    "leader in term {term}, it believes that node {} matches through {}, after {before}; its own log ends at {last}",
+                    "the leader of term {term} has match index {1} for node {0}, earlier {before}; its own log ends \
+                     at {last}",
                     peer.id, peer.matched
                 ));
             }
             if peer.next <= peer.matched {
                 return Err(format!(
-                    "leader in term {term}, it would send entry {} to node {}, which matches through {}",
+                    "the leader of term {term} would send entry {} to node {}, whose match index is {}",
                     peer.next, peer.id, peer.matched
                 ));
             }

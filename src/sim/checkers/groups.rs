@@ -39,14 +39,14 @@ impl GroupsChecker {
         }
         let position = *self.positions.entry(number).or_insert((group, index));
         if position != (group, index) {
-            return Err(format!("{number} was applied at entry {index} of group {group}, and at {position:?}"));
+            return Err(format!("command {number} was applied at entry {index} of group {group}, and at {position:?}"));
         }
         match self.calls.get(&number) {
             Some((called, Some(CallOutcome::NotCommitted))) if *called == group => {
-                Err(format!("{number} was applied to group {group}, though its call ended as not committed"))
+                Err(format!("command {number} was applied to group {group}, but its call ended as not committed"))
             }
             Some((called, _)) if *called == group => Ok(()),
-            called => Err(format!("{number} was applied to group {group}, and proposed to {called:?}")),
+            called => Err(format!("command {number} was applied to group {group}, but proposed to {called:?}")),
         }
     }
 }
@@ -83,7 +83,7 @@ impl Checker for GroupsChecker {
                     matches!(how, CallOutcome::Answered { .. } | CallOutcome::AppliedWithoutResult { .. });
                 self.late_calls.entry(*group).or_default().1 += u64::from(is_late && is_answered);
                 if *how == CallOutcome::NotCommitted && self.positions.contains_key(number) {
-                    return Err(format!("{number} was applied to group {group}, and its call ends as not committed"));
+                    return Err(format!("command {number} was applied to group {group}, but ends as not committed"));
                 }
             }
             _ => {}
@@ -121,7 +121,7 @@ impl Checker for GroupsChecker {
             if !are_equal || final_states.len() != ending.replicas {
                 let replicas = ending.replicas;
                 return Err(format!(
-                    "group {group} ends with {final_states:?}, and is to have {replicas} equal replicas"
+                    "group {group} ends with {final_states:?}, but should have {replicas} equal replicas"
                 ));
             }
         }

@@ -28,7 +28,7 @@ impl Incarnations {
             StopReason::Removed(id) if context.is_outside && self.members.contains(&context.machine) => {
                 match self.removed.contains(*id) {
                     true => Ok(()),
-                    false => Err(format!("node {id} stopped as removed: the cluster was recovered without it")),
+                    false => Err(format!("node {id} stopped as removed, but a recovery had left it out")),
                 }
             }
             _ => Ok(()),
@@ -51,7 +51,7 @@ impl Checker for Incarnations {
                     return Ok(());
                 };
                 if context.logs.at(context.machine, last).map(|link| link.chain) != Some(chain) {
-                    return Err(format!("recovered, it does not hold what its log held through {last}"));
+                    return Err(format!("the recovery changed or lost entries of its log through {last}"));
                 }
             }
             MachineEvent::Members(view) => {

@@ -34,7 +34,7 @@ impl Linearizability {
                 Some(false) => {
                     history.sort_by_key(|call| call.called);
                     let calls = history.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n    ");
-                    return Err(format!("the {:?} {key} behaves as no such object can:\n    {calls}", kind(key)));
+                    return Err(format!("the {:?} {key} has a non-linearizable history:\n    {calls}", kind(key)));
                 }
                 None => self.judged.undecided += 1,
             }

@@ -65,7 +65,7 @@ impl MembersChecker {
             self.through = index;
             let Some(effect) = self.effects.remove(&(index, chained.term)) else {
                 return Err(format!(
-                    "entry {index} of term {} is applied, and no machine has appended it",
+                    "entry {index} of term {} is applied, but no machine has appended it",
                     chained.term
                 ));
             };
@@ -90,11 +90,11 @@ impl MembersChecker {
             self.joint_since = context.now;
         }
         match effect {
-            EntryEffect::Command(_) if outcome == EntryOutcome::Took => drop(self.applicable.insert(index)),
+            EntryEffect::Command(_) if outcome == EntryOutcome::Applied => drop(self.applicable.insert(index)),
             EntryEffect::Changes(_, Some(changes), _) if outcome != EntryOutcome::Nothing => {
                 if let Some(call) = call_number_of(&changes).filter(|_| outcome != EntryOutcome::Refused) {
                     if self.refused.contains(&call) {
-                        return Err(format!("call {call} was refused, and takes effect at {index}"));
+                        return Err(format!("call {call} was refused, but takes effect at {index}"));
                     }
                     if let Some(before) = self.change_indexes.insert(call, index) {
                         return Err(format!("call {call} takes effect at {before} and at {index}"));
@@ -115,7 +115,7 @@ impl MembersChecker {
             }
             let others = membership.members.iter().filter(|(_, other)| other.identity == member.identity);
             if others.count() > 1 {
-                return Err(format!("node {id}'s data directory is another member's as well"));
+                return Err(format!("node {id}'s data directory also belongs to another member"));
             }
         }
         Ok(())
@@ -126,7 +126,7 @@ impl MembersChecker {
         match how {
             ChangeOutcome::Done { index, ids } => {
                 let Some((changes, outcome)) = self.outcomes.get(index) else {
-                    return Err(format!("call {call} reports entry {index}, which is no change"));
+                    return Err(format!("call {call} reports entry {index}, which is not a membership change"));
                 };
                 if *changes != requested || *outcome == EntryOutcome::Refused || ids.len() != requested.len() {
                     return Err(format!("call {call} is done at {index}, where {changes:?} was {outcome:?}"));
@@ -135,14 +135,16 @@ impl MembersChecker {
                     return Err(format!("call {call} is done while the configuration of {index} is still joint"));
                 }
             }
-            ChangeOutcome::Out => self.stopped_as_removed.extend(requested.iter().filter_map(|change| match change {
-                Change::Remove(id) => Some(*id),
-                _ => None,
-            })),
+            ChangeOutcome::SelfRemoved => {
+                self.stopped_as_removed.extend(requested.iter().filter_map(|change| match change {
+                    Change::Remove(id) => Some(*id),
+                    _ => None,
+                }));
+            }
             ChangeOutcome::Refused => {
                 self.refused.insert(call);
                 if let Some(index) = self.change_indexes.get(&call) {
-                    return Err(format!("call {call} ends as refused, and took effect at {index}"));
+                    return Err(format!("call {call} ends as refused, but took effect at {index}"));
                 }
             }
             ChangeOutcome::WithoutResult { index } => drop(self.without_result.insert(call, *index)),
@@ -159,14 +161,17 @@ impl Checker for MembersChecker {
         let state = ModelMembers::recovered(membership);
         state.compare(conf, membership)?;
         if state.voters != BTreeSet::from([id]) {
-            return Err(format!("node {id} goes on alone, with the members {:?}", state.voters));
+            return Err(format!(
+                "node {id} should be the only voter after recovery, but the voters are {:?}",
+                state.voters
+            ));
         }
         if let Some(unretired) = before.members.keys().find(|member| **member != id && !state.retired.contains(member))
         {
             return Err(format!("the cluster is recovered without node {unretired}, whose id could be used again"));
         }
         if membership.recoveries() != (before.incarnation >> 32) + 1 {
-            return Err(format!("recovered, it is of incarnation {}, after {}", state.incarnation, before.incarnation));
+            return Err(format!("the recovery changed incarnation {1} to {0}", state.incarnation, before.incarnation));
         }
         let identities = membership.members.iter().map(|(id, member)| (*id, member.identity));
         let identities = identities.filter(|(_, identity)| *identity != 0).collect();
@@ -212,7 +217,7 @@ impl Checker for MembersChecker {
 
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
         if let Some(id) = self.stopped_as_removed.iter().find(|id| !self.model.state.retired.contains(id)) {
-            return Err(format!("node {id} stopped as removed, and was not"));
+            return Err(format!("node {id} stopped as removed, but was never removed"));
         }
         for (call, index) in &self.without_result {
             let is_in_effect =
@@ -226,10 +231,10 @@ impl Checker for MembersChecker {
             return Err(format!("a joint configuration was never left: {:?}", self.model.state));
         }
         if let Some(id) = ending.without_a_vote.first().filter(|_| ending.must_recover) {
-            return Err(format!("node {id} joined by its name, and has no vote"));
+            return Err(format!("node {id} joined by name, but never became a voter"));
         }
         match ending.removed_but_running.first() {
-            Some(id) => Err(format!("node {id} was removed, and runs on")),
+            Some(id) => Err(format!("node {id} was removed, but still runs")),
             None => Ok(()),
         }
     }

@@ -185,12 +185,12 @@ impl Checkers {
             ("state machine safety", Box::<safety::Safety>::default()),
             ("leader completeness", Box::<completeness::Completeness>::default()),
             ("exactly once", Box::<exactly_once::ExactlyOnce>::default()),
-            ("outcome truth", Box::<outcomes::Outcomes>::default()),
+            ("reported outcomes are correct", Box::<outcomes::Outcomes>::default()),
             ("nothing acknowledged is lost", Box::<acknowledged::Acknowledged>::default()),
             ("time never runs back", Box::<time::TimeChecker>::default()),
             ("the members are what the log says", Box::<members::MembersChecker>::default()),
             ("one incarnation follows another", Box::<incarnations::Incarnations>::default()),
-            ("no leader is deposed in vain", Box::new(deposed::Deposed::new(plan))),
+            ("no needless election", Box::new(deposed::Deposed::new(plan))),
             ("only voters count", Box::new(voters::Voters::new(&plan.tuning))),
             ("replicas agree", Box::<digests::Digests>::default()),
             ("commits() is what was applied", Box::<commits::Commits>::default()),
@@ -199,7 +199,7 @@ impl Checkers {
             ("the cluster recovers", Box::new(recovery::Recovery::new(plan.nodes))),
             ("linearizability", Box::<linearizability::Linearizability>::default()),
             ("one holder at a time", Box::<locks::LocksChecker>::default()),
-            ("groups are apart", Box::<groups::GroupsChecker>::default()),
+            ("groups are isolated", Box::<groups::GroupsChecker>::default()),
         ];
         let (logs, applied, outsiders) = (Logs::default(), BTreeMap::new(), BTreeSet::new());
         Self { logs, checkers, applied, outsiders, violation: None }

@@ -32,13 +32,13 @@ impl Checker for Outcomes {
                 let Some((call, _)) = decode(applied.command.payload()) else { return Ok(()) };
                 self.applied.entry(call).or_insert(applied.index);
                 if self.not_committed.contains(&call) {
-                    return Err(format!("call {call} ended as not committed, and is applied at {}", applied.index));
+                    return Err(format!("call {call} ended as not committed, but is applied at {}", applied.index));
                 }
             }
             MachineEvent::CallEnded { call, how: CallOutcome::NotCommitted } => {
                 self.not_committed.insert(*call);
                 if let Some(index) = self.applied.get(call) {
-                    return Err(format!("call {call} ends as not committed, and was applied at {index}"));
+                    return Err(format!("call {call} ends as not committed, but was applied at {index}"));
                 }
             }
             MachineEvent::CallEnded { call, how: CallOutcome::AppliedWithoutResult { index } } => {
@@ -52,7 +52,7 @@ impl Checker for Outcomes {
     fn on_end(&mut self, _: &FinalClusterState) -> Verdict {
         for (call, index) in &self.without_result {
             if self.applied.get(call).is_none_or(|applied| applied > index) {
-                return Err(format!("call {call} ended as applied by {index}, and was not"));
+                return Err(format!("call {call} ended as applied by index {index}, but was not applied by then"));
             }
         }
         Ok(())

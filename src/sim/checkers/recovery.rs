@@ -53,7 +53,7 @@ impl Checker for Recovery {
                 return Err(format!("machine {machine} of {nodes} ends with {final_state:?}, others with {agreed:?}"));
             }
             if !self.answered.contains_key(machine) {
-                return Err(format!("no call on machine {machine} was answered any more"));
+                return Err(format!("no call on machine {machine} was answered after the faults ended"));
             }
         }
         Ok(())

@@ -39,13 +39,13 @@ impl Checker for Safety {
             }
             MachineEvent::Applied { applied } => {
                 if applied.index <= last || applied.index <= cursor {
-                    return Err(format!("it applied entry {} after entry {last}, from {cursor} on", applied.index));
+                    return Err(format!("it applied entry {} after entry {last}, at cursor {cursor}", applied.index));
                 }
                 self.cursors.insert(context.machine, (cursor, applied.index));
                 let content = hash_pair(hash_of(applied.command.as_bytes()), applied.term);
                 let first = *self.applied.entry(applied.index).or_insert(content);
                 if first != content {
-                    return Err(format!("it applied another entry {} than others", applied.index));
+                    return Err(format!("its applied entry {} differs from that of other nodes", applied.index));
                 }
             }
             MachineEvent::AppliedThrough { through } => {
@@ -54,19 +54,19 @@ impl Checker for Safety {
                 }
                 let missing = self.applied.range(cursor + 1..=*through).next_back();
                 if missing.is_some_and(|(index, _)| *index > last) {
-                    return Err(format!("others applied entry {:?}, and it went on to {through} without", missing));
+                    return Err(format!("it reached {through}, but skipped entry {:?}, which others applied", missing));
                 }
                 self.cursors.insert(context.machine, (*through, last));
                 let Some(entry) = context.logs.at(context.machine, *through) else {
                     return if *through < context.logs.begin_index(context.machine).max(BOOTSTRAP.0 + 1) {
                         Ok(())
                     } else {
-                        Err(format!("it applied beyond its log: {through}"))
+                        Err(format!("it applied through {through}, beyond the end of its log"))
                     };
                 };
                 let first = *self.log_hashes.entry(*through).or_insert(entry.chain);
                 if first != entry.chain {
-                    return Err(format!("it applied through {through}, on another log than others"));
+                    return Err(format!("it applied through {through}, but its log differs from that of other nodes"));
                 }
             }
             _ => {}

@@ -19,7 +19,7 @@ impl Checker for TimeChecker {
                 let stamp = applied.command.header().timestamp_ns;
                 let before = self.0.insert(context.machine, stamp).unwrap_or(0);
                 if stamp < before {
-                    return Err(format!("entry {} is stamped {stamp}, and one before it {before}", applied.index));
+                    return Err(format!("entry {} has timestamp {stamp}, but an earlier one {before}", applied.index));
                 }
             }
             _ => {}

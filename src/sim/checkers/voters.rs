@@ -64,7 +64,7 @@ impl Voters {
         if let Some(unchecked_term) = record.unchecked_term.take().filter(|unchecked_term| *unchecked_term == term) {
             let votes = self.votes.get(&(unchecked_term, id)).cloned().unwrap_or_default();
             if !confs.iter().any(|conf| has_quorum(conf, |voter| voter == id || votes.contains(&voter))) {
-                return Err(format!("leader in term {unchecked_term} by the votes of {votes:?}, with {conf:?}"));
+                return Err(format!("it won term {unchecked_term} without a quorum: votes {votes:?}, {conf:?}"));
             }
         }
         let was_leader = record.cursors.is_leader && record.cursors.term == term;
@@ -74,7 +74,7 @@ impl Voters {
                 voter == id || self.acknowledged.get(&(term, id, voter)).is_some_and(|index| *index >= commit)
             };
             if !confs.iter().any(|conf| has_quorum(conf, holds)) {
-                return Err(format!("leader in term {term}, it takes {commit} for committed, with {conf:?}"));
+                return Err(format!("the leader of term {term} committed {commit} without a quorum of {conf:?}"));
             }
         }
         if !was_leader {
@@ -105,7 +105,7 @@ impl Voters {
             let matched = self.acknowledged.get(&(term, record.id, learner)).copied().unwrap_or(0);
             if let Some((_, required)) = old_commit.filter(|(_, required)| is_learner && matched < *required) {
                 return Err(format!(
-                    "node {learner} gets a vote; it has {matched}, and {required} was committed long before"
+                    "node {learner} is promoted at match index {matched}, but {required} was committed long before"
                 ));
             }
         }

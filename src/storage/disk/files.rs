@@ -307,7 +307,8 @@ impl FilesState {
         }
         tracing::warn!(
             bytes = reserve.bytes(),
-            "the log's disk is full: the node continues with the space that it has reserved, and stops when that is used up"
+            "the log's disk is full: the node continues with the space that it has reserved, and stops when that is \
+             used up"
         );
         true
     }

@@ -91,7 +91,7 @@ impl GuardFile {
         let (generation, guard) = best.ok_or_else(|| {
             StorageError::damaged(
                 path,
-                "neither of its two slots can be read, so it is unknown whether the log is whole",
+                "neither of its two slots can be read, so it is unknown whether the log is complete",
             )
         })?;
         Ok(Some(Self { file, path: path.to_path_buf(), generation, guard }))

@@ -263,7 +263,7 @@ fn a_failed_snapshot_write_does_not_stop_the_log() {
     let head = Head { group: 1, index: 1, term: 1, form: SnapshotForm::Bytes, meta: vec![] };
     let error = log.snapshots.create(&head).map(drop).unwrap_err();
     assert!(matches!(error, StorageError::SnapshotFailed { .. }), "{error}");
-    assert!(error.to_string().contains("the log and earlier snapshots are as before"), "{error}");
+    assert!(error.to_string().contains("the log and earlier snapshots are unchanged"), "{error}");
     let before: BTreeMap<_, _> = log_contents(dir.path());
     log.writer.write(batch([entries(1, 1..4, 1, 40)])).unwrap();
     assert!(before != log_contents(dir.path()));

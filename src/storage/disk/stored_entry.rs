@@ -57,7 +57,7 @@ fn read_entry(bytes: &[u8]) -> io::Result<Entry> {
     match bytes.split_first() {
         Some((&VERSION, entry)) => Entry::decode(entry).map_err(invalid_data),
         Some((found, _)) => Err(invalid_data(format!("an entry of format {found}; this aioraft reads {VERSION}"))),
-        None => Err(invalid_data("an entry without bytes")),
+        None => Err(invalid_data("an empty entry record")),
     }
 }
 

@@ -98,7 +98,7 @@ fn written_data_survives_reopening() {
 }
 
 #[test]
-fn the_directory_is_taken_by_one_node_at_a_time() {
+fn the_directory_is_locked_by_one_node_at_a_time() {
     let dir = tempfile::tempdir().unwrap();
     let (writer, reader, _) = open_small(dir.path());
     let error = open_error(dir.path());
@@ -203,7 +203,7 @@ fn defect_1_a_failed_fsync_stops_the_log_permanently() {
 }
 
 #[test]
-fn a_full_disk_goes_on_with_what_was_held_back_until_files_can_go() {
+fn a_full_disk_uses_the_reserved_space_until_log_files_can_be_purged() {
     let dir = tempfile::tempdir().unwrap();
     let options = LogOptions { reserve_bytes: 1 << 20, ..SMALL };
     let (mut writer, _reader, _) = open_with(dir.path(), options).unwrap();
@@ -659,7 +659,7 @@ fn defect_6_new_directory_entries_are_made_durable() {
 
 /// After a failed fsync, memory has data that the disk lacks.
 #[test]
-fn a_start_reads_from_the_disk_what_may_not_have_been_synced() {
+fn opening_the_log_drops_possibly_unsynced_files_from_the_page_cache() {
     let dir = tempfile::tempdir().unwrap();
     open_small(dir.path());
     page_cache::DROPPED.take();

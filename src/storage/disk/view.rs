@@ -159,7 +159,7 @@ impl DirectoryView {
         let period = LogOptions::default().guard_period;
         self.guard = guard.map(|Guard { sequence, .. }| GuardView { sequence, period });
         if !has_format && !listing.is_empty() {
-            self.damage.push(StorageError::damaged(dir.join("FORMAT"), "it is missing beside a log"));
+            self.damage.push(StorageError::damaged(dir.join("FORMAT"), "it is missing, although the log exists"));
         }
         let effective_guard = guard.unwrap_or_else(|| permissive_guard(&listing));
         // raft-engine must not open files if one is missing or has an invalid header.

@@ -329,8 +329,8 @@ impl LogWriter for DiskWriter {
     }
 
     fn stats(&self) -> LogStats {
-        let DiskSpace { compaction_requests: shortages, free_bytes, .. } = self.space;
-        LogStats { bytes: self.store.files.bytes(), compaction_requests: shortages, free_bytes, ..self.figures }
+        let DiskSpace { compaction_requests, free_bytes, .. } = self.space;
+        LogStats { bytes: self.store.files.bytes(), compaction_requests, free_bytes, ..self.figures }
     }
 }
 

@@ -107,7 +107,11 @@ impl SnapshotReceiver for Receiver {
         let (taken, bytes) = (self.parser.consumed_bytes(), self.name.bytes);
         if self.parser.name() != Some(self.name) {
             let detail = format!("it ended after {taken} of {bytes} bytes");
-            return Err(if taken < bytes { self.refuse(&detail) } else { self.refuse_and_discard("it has no end") });
+            return Err(if taken < bytes {
+                self.refuse(&detail)
+            } else {
+                self.refuse_and_discard("its end is missing")
+            });
         }
         match &mut self.writer {
             Some(writer) => {
@@ -118,7 +122,7 @@ impl SnapshotReceiver for Receiver {
         }
         let path = self.part.path_of(&FileName::Complete(self.name));
         let head = self.parser.head().cloned();
-        let head = head.ok_or_else(|| self.refuse_and_discard("it has no head"))?;
+        let head = head.ok_or_else(|| self.refuse_and_discard("its head is missing"))?;
         Ok(Arc::new(CompleteFile::new(self.blob.clone(), path, self.name, head)))
     }
 }
@@ -150,7 +154,7 @@ fn parse_valid_prefix(blob: &dyn Blob) -> std::io::Result<Parser> {
 /// Checks that the parsed bytes can belong to the file of this name.
 fn check_name(parser: &Parser, name: &SnapshotName) -> Result<(), &'static str> {
     match (parser.head(), parser.name()) {
-        (Some(head), _) if !is_head_of(head, name) => Err("it is another snapshot"),
+        (Some(head), _) if !is_head_of(head, name) => Err("it is not the announced snapshot"),
         (_, Some(found)) if found != *name => Err("its length or its checksum is not what was announced"),
         _ if parser.checked_bytes() > name.bytes => Err("it is longer than was announced"),
         _ => Ok(()),

@@ -89,7 +89,7 @@ pub fn view(dir: &Path, named: &[SnapshotName]) -> Result<SnapshotsView, Storage
             FileName::Receiving(name) => (FileState::Receiving, name.group, name.index, name.term),
             FileName::Writing { group, index, term } => (FileState::Writing, group, index, term),
         };
-        let (is_named, problem) = match name {
+        let (is_in_use, problem) = match name {
             FileName::Complete(name) if named.contains(&name) => {
                 let problem = problems.iter().find(|(damaged, _)| *damaged == name);
                 (true, problem.map(|(_, problem)| problem.clone()))
@@ -101,7 +101,7 @@ pub fn view(dir: &Path, named: &[SnapshotName]) -> Result<SnapshotsView, Storage
             },
             FileName::Receiving(_) | FileName::Writing { .. } => (false, None),
         };
-        view.files.push(FileView { file, group, state, index, term, bytes, is_in_use: is_named, problem });
+        view.files.push(FileView { file, group, state, index, term, bytes, is_in_use, problem });
     }
     view.files.sort_unstable_by(|one, other| one.file.cmp(&other.file));
     Ok(view)

@@ -93,7 +93,7 @@ impl ToolCall {
         let connect_deadline = now.checked_add(self.timeout).unwrap_or(now).min(now + HANDSHAKE_TIMEOUT);
         let unreachable = |problem: String| CallError::Unreachable(format!("{}: {problem}", self.address));
         let stream = connect(&self.address, connect_deadline)
-            .map_err(|error| unreachable(format!("it cannot be connected to ({error}): does a node run there?")))?;
+            .map_err(|error| unreachable(format!("cannot connect ({error}): does a node run there?")))?;
         let deadline = Rc::new(Cell::new(connect_deadline));
         let stream = self.secure(DeadlineSocket { stream, deadline: Rc::clone(&deadline), is_cancelled })?;
         let mut channel = Channel { stream, deadline };

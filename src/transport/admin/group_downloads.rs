@@ -96,7 +96,7 @@ impl<'a> GroupDownloads<'a> {
     /// The error for a group that cannot be saved.
     fn unsaved_error(&self, group: GroupId, problem: &Problem) -> DownloadError {
         let (kind, name) = self.table.get(group).map_or(("", ""), |group| (&group.kind, &group.name));
-        let member_error = self.member_error.as_ref().map(|error| format!("; another member did not help: {error}"));
+        let member_error = self.member_error.as_ref().map(|error| format!("; asking another member failed: {error}"));
         let (reason, member_error) = (&problem.reason, member_error.unwrap_or_default());
         let remedy = match problem.kind() {
             // The command line adds its own advice for a missing leader.

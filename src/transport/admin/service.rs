@@ -100,7 +100,7 @@ pub(in crate::transport) fn admit(
             RefusalCode::Busy,
             format!(
                 "this node already serves {connections_max} operators' tools (admin_connections): try again when one \
-                 of them has its answer"
+                 of them has finished"
             ),
         );
         peers.log_tool_refusal(from, &refusal);
@@ -189,7 +189,7 @@ impl Tool {
         peers.services.tools.remove(self.number);
         self.report_disconnect(&peers);
         match end {
-            ToolEnd::Closed(reason) => tracing::debug!(node = peers.me, %reason, "an operator's tool has left"),
+            ToolEnd::Closed(reason) => tracing::debug!(node = peers.me, %reason, "an operator's tool has disconnected"),
             ToolEnd::Refused(refusal) => {
                 if let Ok(from) = stream.socket().peer_addr() {
                     peers.log_tool_refusal(from, &refusal);
@@ -277,7 +277,7 @@ impl Tool {
             if self.in_flight.get() > 0 {
                 self.active_at.set(Instant::now());
             } else if self.active_at.get().elapsed() >= idle {
-                return ToolEnd::Closed(format!("it asked nothing for {idle:?}"));
+                return ToolEnd::Closed(format!("it sent no request for {idle:?}"));
             }
         }
     }

@@ -183,14 +183,13 @@ impl ServedClients {
         let is_behind = client.duplex.borrow().unsent_bytes() > ANSWERS_BYTES_MAX;
         let is_first = match answer {
             Reply::Answered { call, .. } if is_behind => {
-                let reason = "too many answers wait to be read: request less at once";
+                let reason = "too many answers are unread: request less at once";
                 client.put(Reply::Failed { call, problem: ReadFailure::Refused, reason })
             }
             answer if answer.size() <= limit => client.put(answer),
             Reply::Outcome { number, index, .. } => client.put(Reply::WithoutResult { number, index }),
             Reply::Answered { call, .. } => {
-                let reason =
-                    format!("the answer has {} bytes, and at most {limit} are possible: request less", answer.size());
+                let reason = format!("the answer has {} bytes, and the limit is {limit}: request less", answer.size());
                 client.put(Reply::Failed { call, problem: ReadFailure::Refused, reason: &reason })
             }
             // Error messages and addresses always fit.
@@ -384,7 +383,7 @@ impl ServedClient {
             }
         }
         peers.limits.record_refusal(Limit::ClientSilence);
-        ClientEnd::Closed(format!("nothing came from it for {limit:?} (client_silence)"))
+        ClientEnd::Closed(format!("it has sent nothing for {limit:?} (client_silence)"))
     }
 
     async fn read(&self, peers: &Peers) -> ClientEnd {

@@ -415,7 +415,7 @@ pub fn check_peer_hello(ours: &Hello, theirs: &Hello) -> Result<(), Refusal> {
         ));
     }
     if theirs.role != ours.role {
-        let reason = format!("node {me} takes the connection for a {:?}'s, not a {:?}'s", ours.role, theirs.role);
+        let reason = format!("node {me} expects a connection of role {:?}, not {:?}", ours.role, theirs.role);
         return Err(Refusal::new(RefusalCode::Role, reason));
     }
     Ok(())
@@ -428,7 +428,7 @@ pub fn check_peer_hello(ours: &Hello, theirs: &Hello) -> Result<(), Refusal> {
 pub fn check_non_node_hello(me: NodeId, theirs: &Hello) -> Result<(), Refusal> {
     if theirs.from != 0 {
         let reason =
-            format!("a client or a tool claims to be node {}, but it is not a node: it must send 0", theirs.from);
+            format!("a client or a tool claims to be node {}, but it is not a node: its id must be 0", theirs.from);
         return Err(Refusal::new(RefusalCode::Malformed, reason));
     }
     if theirs.to != 0 && theirs.to != me {
@@ -461,7 +461,7 @@ mod tests {
                 role,
                 cluster,
                 advertise,
-                (formation, earlier),
+                (formation, earlier_nonces),
                 keepalive_interval_ms,
             )| Hello {
                 cluster,
@@ -472,7 +472,7 @@ mod tests {
                 identity,
                 boot,
                 nonce,
-                earlier_nonces: earlier,
+                earlier_nonces,
                 role,
                 advertise,
                 formation,

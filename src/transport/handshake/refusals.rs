@@ -54,7 +54,7 @@ impl Peers {
             self.log_limits.unauthenticated.borrow_mut().occurrence((peer, by_us, code, &reason), Instant::now());
         let Some(occurrence) = occurrence else { return };
         let text = match by_us {
-            true => format!("refused a connection of node {peer}: {reason}"),
+            true => format!("refused a connection from node {peer}: {reason}"),
             false => format!("node {peer} dialled, and refused this node: {reason}"),
         };
         // If the dialer has reached the wrong node, only the dialer logs a warning: its list of members is wrong.

@@ -142,7 +142,7 @@ impl Connection {
     /// Why the connection has to be closed.
     pub fn send(&self, buffer: &mut Vec<u8>, backlog_bytes_max: usize) -> Result<(), String> {
         if let Some(session) = &self.session {
-            session.borrow_mut().encrypt(buffer).map_err(|error| format!("encrypting for it failed: {error}"))?;
+            session.borrow_mut().encrypt(buffer).map_err(|error| format!("encrypting data for it failed: {error}"))?;
         }
         self.traffic.record_sent(buffer.len());
         self.writer.write(buffer, backlog_bytes_max)
@@ -322,7 +322,7 @@ impl Connection {
             }
             FrameKind::Alive => self.traffic.set_wall_clock(wire::decode_alive(body)?, (peers.options.now)()),
             FrameKind::Goodbye => {
-                return Ok(Some(ConnectionEnd { reason: "the peer closed in good order".into(), clean: true }))
+                return Ok(Some(ConnectionEnd { reason: "the peer shut down cleanly".into(), clean: true }))
             }
             FrameKind::Refuse => {
                 let refusal = decode_refusal(body)?;

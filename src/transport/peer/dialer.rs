@@ -93,7 +93,7 @@ impl DialErrors {
 impl std::fmt::Display for DialErrors {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.0.is_empty() {
-            return f.write_str("no address of it is known");
+            return f.write_str("its address is not known");
         }
         for (at, (address, error)) in self.0.iter().enumerate() {
             let separator = if at == 0 { "" } else { "; " };
@@ -115,8 +115,8 @@ pub(in crate::transport) enum DialError {
     #[error("connecting to {address} failed: {error}")]
     Connect { address: String, error: io::Error },
     #[error(
-        "{address} accepted a connection, but the handshake did not end within {limit:?}: a process or disk at either end \
-         hangs, or the network drops data"
+        "{address} accepted a connection, but the handshake did not end within {limit:?}: a process or disk at either \
+         end hangs, or the network drops data"
     )]
     HandshakeTimeout { address: String, limit: Duration },
     #[error("the connection to {address} has closed, or the peer has restarted since")]

@@ -84,7 +84,7 @@ pub(in crate::transport) async fn run(peers: Rc<Peers>) {
 fn keep_alive(connection: &Connection, interval: Duration, wall_ns: u64) -> Result<(), String> {
     if let Some(silent_for) = connection.idle.tick(interval) {
         return Err(format!(
-            "it is silent: nothing came for {silent_for:?} over a connection that is open; its process hangs, or the \
+            "it is silent: nothing came for {silent_for:?} over an open connection; its process hangs, or the \
              network drops data"
         ));
     }

@@ -160,7 +160,7 @@ impl Peers {
         if !self.may_log((peer, "dropped", group, reason)) {
             return;
         }
-        tracing::warn!(node = self.me, peer, group, "dropped what node {peer} sent: {reason}");
+        tracing::warn!(node = self.me, peer, group, "dropped data from node {peer}: {reason}");
         if self.put(peer, |batch| batch.dropped(group, reason)) {
             self.flush(peer);
         }

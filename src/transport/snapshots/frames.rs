@@ -61,12 +61,12 @@ impl SnapshotAnnouncement {
         let SnapshotMetadata { index, term, .. } = snapshot.metadata.clone().unwrap_or_default();
         if (name.index, name.term) != (index, term) || index == 0 {
             return Err(format!(
-                "its message is about index {index} of term {term}, its name about index {} of term {}",
+                "its message is about index {index} of term {term}, its file name about index {} of term {}",
                 name.index, name.term
             ));
         }
         if name.group != group {
-            return Err(format!("it is for group {group}, and its name for group {}", name.group));
+            return Err(format!("it is for group {group}, but its file name is for group {}", name.group));
         }
         if name.bytes == 0 || i64::try_from(name.bytes).is_err() {
             return Err(format!("a snapshot's file cannot have {} bytes", name.bytes));

@@ -277,7 +277,8 @@ impl SnapshotTransfers {
         let of_group = |other: &Incoming| other.group_and_term.filter(|(of, _)| *of == group).map(|(_, term)| term);
         if let Some((other, other_term)) = incoming.iter().find_map(|other| Some((other, of_group(other)?))) {
             if other.from != from && other_term >= term {
-                let reason = format!("node {}, which leads in term {other_term}, is sending one already", other.from);
+                let reason =
+                    format!("node {}, which leads in term {other_term}, is already sending a snapshot", other.from);
                 return Err(Refusal::new(RefusalCode::Snapshot, reason));
             }
         }

@@ -144,12 +144,12 @@ impl Receiver {
             Ok(()) => {}
             Err(TransferEnd::Broken(reason)) => {
                 if self.peers.may_log((peer, "snapshot broke", &reason)) {
-                    tracing::info!(node, peer, "a snapshot that node {peer} sends broke off: {reason}");
+                    tracing::info!(node, peer, "the snapshot transfer from node {peer} broke off: {reason}");
                 }
             }
             Err(TransferEnd::Refused(refusal)) => {
                 if self.peers.may_log((peer, "snapshot refused", &refusal.reason)) {
-                    tracing::warn!(node, peer, "refused a snapshot that node {peer} sends: {refusal}");
+                    tracing::warn!(node, peer, "refused a snapshot from node {peer}: {refusal}");
                 }
                 send_refusal(&mut self.stream, &refusal).await;
             }

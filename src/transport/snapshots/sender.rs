@@ -45,7 +45,7 @@ pub(in crate::transport) async fn run(
         is_connecting,
         traffic: peers.traffic(to),
         progressed_at: Cell::new(Instant::now()),
-        last_error: RefCell::new("nothing was answered".into()),
+        last_error: RefCell::new("the peer has not answered".into()),
         last_dial_failed: Cell::new(false),
         peers,
     };
@@ -218,7 +218,7 @@ impl Sender {
             let piece = self.peers.tasks.blocking(move || {
                 let piece = file.read_at(offset, length).map_err(|error| error.to_string())?;
                 if piece.is_empty() {
-                    return Err(format!("the file ends at {offset} where its name says {bytes}"));
+                    return Err(format!("the file ends at {offset} bytes, but its name says {bytes}"));
                 }
                 encode_data(group, offset, &piece).map_err(|error| error.to_string())
             });
@@ -289,7 +289,7 @@ impl AnswerReader<'_> {
         let header =
             timeout(silence_timeout, read_frame(&mut self.read, self.version, HANDSHAKE_BYTES_MAX, &mut self.body));
         let header =
-            header.await.map_err(|_| Failure::Retryable(format!("node {to} said nothing for {silence_timeout:?}")))?;
+            header.await.map_err(|_| Failure::Retryable(format!("node {to} sent nothing for {silence_timeout:?}")))?;
         let header = header.map_err(|error| Failure::Retryable(error.to_string()))?;
         if header.kind == FrameKind::Refuse {
             let refusal = decode_refusal(&self.body)?;
@@ -308,7 +308,7 @@ impl AnswerReader<'_> {
             FrameKind::SnapshotOffset => {
                 let (offset, bytes) = (decode_offset(&self.body)?, file.name().bytes);
                 if offset > bytes {
-                    return Err(Failure::Retryable(format!("node {to} has {offset} bytes of {bytes}")));
+                    return Err(Failure::Retryable(format!("node {to} claims to have {offset} bytes of {bytes}")));
                 }
                 self.sender.acknowledge(offset);
                 Ok(ReceiverAnswer::Offset(offset))

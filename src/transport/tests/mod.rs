@@ -1019,7 +1019,7 @@ fn a_removed_peer_is_down_and_not_dialled_again() {
 }
 
 #[test]
-fn a_node_of_a_newer_protocol_is_sent_the_versions() {
+fn a_peer_with_only_newer_protocol_versions_is_refused_with_the_version_range() {
     run(async {
         let mut one = NodeConfig::new(1).node();
         let mut newer = RawConnection::connect(&one).await;

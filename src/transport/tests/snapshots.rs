@@ -223,7 +223,7 @@ fn a_file_that_is_there_already_is_not_sent_again() {
 }
 
 #[test]
-fn a_transfer_goes_on_where_its_connection_broke_at_any_frame_and_within() {
+fn a_transfer_resumes_after_a_disconnect_between_or_within_frames() {
     run(async {
         let (mut one, mut two, faults) = through_proxy(fast_config(1), fast_config(2)).await;
         let begin = encode_begin(1, &snapshot_message(1, 2, 5, TestFile::of(1, 230).name())).unwrap().len();
@@ -283,7 +283,7 @@ fn repeated_breaks_lose_only_the_data_in_transit() {
 }
 
 #[test]
-fn damage_on_the_way_is_noticed_wherever_it_is_and_never_delivered() {
+fn corruption_in_transit_is_detected_at_any_byte_and_never_delivered() {
     run(async {
         let mut receiver = fast_config(2);
         // With a damaged length, the receiver waits for data that never arrives.
@@ -384,7 +384,7 @@ fn a_leader_in_a_new_term_continues_its_transfer() {
 }
 
 #[test]
-fn a_snapshot_that_is_not_wanted_is_refused_with_the_reason() {
+fn a_receiver_that_cannot_accept_a_snapshot_refuses_it_with_the_reason() {
     run(async {
         let (mut one, mut two) = pair(fast_config(1), fast_config(2)).await;
         let file = TestFile::of(70, 500);
@@ -473,7 +473,7 @@ fn an_acceptor_that_knows_no_snapshots_is_refused_by_the_sender() {
         let (kind, body) = peer.read_frame(HANDSHAKE_FORMAT).await;
         assert_eq!((kind, decode_refusal(&body).unwrap().code), (FrameKind::Refuse, RefusalCode::Role));
         let (_, _, outcome) = one.sent().await;
-        assert!(outcome.is_err_and(|reason| reason.contains("for a Snapshot's, not a Peer's")));
+        assert!(outcome.is_err_and(|reason| reason.contains("of role Snapshot, not Peer")));
     });
 }
 

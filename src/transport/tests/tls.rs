@@ -171,7 +171,7 @@ fn an_untrusted_peer_is_refused_with_a_reason_on_both_sides() {
 }
 
 #[test]
-fn a_node_cannot_speak_for_another_one_with_its_own_certificate() {
+fn a_node_cannot_impersonate_another_with_its_own_certificate() {
     run(async {
         let authority = Authority::new();
         let mut one = start(1, authority.files(1)).node();
@@ -195,14 +195,14 @@ fn operators_need_a_certificate_of_their_own() {
         let foreign = Authority::new();
         let cases = [
             (None, "node 1 takes connections with TLS only"),
-            (Some(authority.files(9)), "commands take one that names aioraft:role:admin"),
+            (Some(authority.files(9)), "commands need one that names aioraft:role:admin"),
             (
                 Some(authority.files_for("writer", with_role("client"))),
-                "commands take one that names aioraft:role:admin",
+                "commands need one that names aioraft:role:admin",
             ),
             (
                 Some(authority.files_for("else", with_role("superuser"))),
-                "commands take one that names aioraft:role:admin",
+                "commands need one that names aioraft:role:admin",
             ),
             (Some(anonymous), "asks for a certificate"),
             (

@@ -78,10 +78,11 @@ impl Rights {
         }
         let reason = match role_name {
             "admin" => {
-                format!("{certificate} is not an operator's: commands take one that names {ROLE_URI_PREFIX}{role_name}")
+                format!("{certificate} is not an operator's: commands need one that names {ROLE_URI_PREFIX}{role_name}")
             }
             _ => format!(
-                "{certificate} is limited to other roles: this needs one that names {ROLE_URI_PREFIX}{role_name}, or no role"
+                "{certificate} is limited to other roles: this needs one that names {ROLE_URI_PREFIX}{role_name}, or \
+                 no role"
             ),
         };
         Err(Refusal::new(RefusalCode::Role, reason))
@@ -168,7 +169,7 @@ pub fn server_name_of(address: &str) -> Result<ServerName<'static>, Refusal> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     ServerName::try_from(host.to_owned()).map_err(|_| {
-        let reason = format!("{host:?} is not a name that a certificate can be for: correct the address");
+        let reason = format!("{host:?} is not a valid name for a certificate: correct the address");
         Refusal::new(RefusalCode::Certificate, reason)
     })
 }

@@ -270,12 +270,12 @@ impl Tls {
         }
         let Expiry { at_s, field, .. } = expiring?;
         let problem = match at_s.saturating_sub(now_s) / DAY_S {
-            _ if at_s <= now_s => "a certificate in it has expired, and no new connection is made with it".to_owned(),
+            _ if at_s <= now_s => "a certificate in it has expired, so new connections cannot use it".to_owned(),
             0 => "a certificate in it expires within a day".to_owned(),
             1 => "a certificate in it expires within two days".to_owned(),
             days => format!("a certificate in it expires in {days} days"),
         };
-        let problem = format!("{problem}: write a new one in its place, which is noticed within a minute");
+        let problem = format!("{problem}: write a new one in its place, and the node loads it within a minute");
         Some(self.files.file_error(field, problem).to_string())
     }
 

@@ -120,8 +120,8 @@ fn describe_non_pem(file: &[u8], text: &str) -> &'static str {
         None => ": it is empty",
         // An ASN.1 sequence.
         Some(0x30) if !text.contains(DASHES) => {
-            ", but a binary form: `openssl x509 -inform der` converts certificates, `openssl pkey -inform der` keys, and \
-             `openssl pkcs12 -nodes` files with a password"
+            ", but a binary form: `openssl x509 -inform der` converts certificates, `openssl pkey -inform der` keys, \
+             and `openssl pkcs12 -nodes` files with a password"
         }
         Some(_) if text.contains("-----END ") => ": its beginning is missing; copy the whole file",
         Some(_) => ": that form begins with -----BEGIN",

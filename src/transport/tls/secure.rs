@@ -56,7 +56,7 @@ impl From<io::Error> for TlsHandshakeError {
             None => Self::Io(error),
             Some(Error::AlertReceived(alert)) => Self::ByThem(refusal(explain_alert(*alert))),
             Some(Error::InvalidCertificate(problem)) => Self::ByUs(refusal(explain_certificate(problem))),
-            Some(Error::NoCertificatesPresented) => Self::ByUs(refusal("it shows no certificate".to_owned())),
+            Some(Error::NoCertificatesPresented) => Self::ByUs(refusal("it presents no certificate".to_owned())),
             // The other side does not use TLS.
             Some(Error::InvalidMessage(_)) => {
                 Self::ByUs(refusal("it does not speak TLS: is it the port of an aioraft node with tls=?".to_owned()))
@@ -72,9 +72,9 @@ fn explain_certificate(problem: &CertificateError) -> String {
     match problem {
         // BadSignature: another CA has the same name.
         CertError::UnknownIssuer | CertError::BadSignature => {
-            "its certificate is not from a CA that is trusted here, or an intermediate CA's is missing: all certificates \
-             must be signed by the same CA, which must be in ca= everywhere; put an intermediate CA's into cert=, \
-             after the node's own"
+            "its certificate is not from a CA that is trusted here, or an intermediate CA's is missing: all \
+             certificates must be signed by the same CA, which must be in ca= everywhere; put an intermediate CA's \
+             into cert=, after the node's own"
                 .to_owned()
         }
         CertError::Expired | CertError::ExpiredContext { .. } => {
@@ -83,9 +83,11 @@ fn explain_certificate(problem: &CertificateError) -> String {
         CertError::NotValidYet | CertError::NotValidYetContext { .. } => {
             "its certificate is not valid yet: compare the clocks of both machines".to_owned()
         }
-        CertError::NotValidForNameContext { expected, presented } => name_mismatch_reason("its certificate", expected, presented),
+        CertError::NotValidForNameContext { expected, presented } => {
+            name_mismatch_reason("its certificate", expected, presented)
+        }
         CertError::InvalidPurpose | CertError::InvalidPurposeContext { .. } => {
-            "its certificate is not for this use: a node's must allow both servers and clients, or name no use"
+            "its certificate is not for this use: a node's extendedKeyUsage must allow server and client, or be absent"
                 .to_owned()
         }
         other => format!("its certificate cannot be trusted: {other}"),
@@ -105,10 +107,11 @@ fn explain_alert(alert: AlertDescription) -> String {
             "the certificate in cert= has expired, or is not valid yet: renew it, or compare the clocks".to_owned()
         }
         AlertDescription::BadCertificate => {
-            "the certificate in cert= is not for the name at which it dials this side: make one that is".to_owned()
+            "the certificate in cert= lacks the name that the other side dials: issue one with that name".to_owned()
         }
         AlertDescription::UnsupportedCertificate => {
-            "the certificate in cert= is not for this use: a node's must allow both servers and clients, or name no use"
+            "the certificate in cert= is not for this use: a node's extendedKeyUsage must allow server and client, \
+             or be absent"
                 .to_owned()
         }
         AlertDescription::CertificateRequired => "it asks for a certificate: give cert= and key=".to_owned(),

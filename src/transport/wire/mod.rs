@@ -108,7 +108,10 @@ pub enum FrameKind {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The announced length is over the limit. Nothing was allocated.
-    #[error("a frame of {announced} bytes was announced where at most {limit} are allowed: this is not an aioraft peer, or its frame limit is larger than ours")]
+    #[error(
+        "a frame of {announced} bytes was announced where at most {limit} are allowed: this is not an aioraft peer, or \
+         its frame limit is larger than ours"
+    )]
     TooLong {
         /// The announced length of the body.
         announced: usize,
@@ -116,13 +119,16 @@ pub enum WireError {
         limit: usize,
     },
     /// The decoded frame would take more memory than a frame may.
-    #[error("a frame takes more than the {limit} bytes of memory that a frame may take: raise the frame limit on every node")]
+    #[error("a decoded frame exceeds the memory limit of {limit} bytes: its sender is not an aioraft peer")]
     TooHeavy {
         /// The limit in bytes.
         limit: usize,
     },
     /// The frame does not have the protocol version of the connection.
-    #[error("a frame of protocol version {found} came where version {expected} was agreed on: this is not an aioraft peer, or the stream is damaged")]
+    #[error(
+        "a frame of protocol version {found} came where version {expected} was agreed on: this is not an aioraft peer, \
+         or the stream is damaged"
+    )]
     Version {
         /// The version byte found.
         found: u8,

@@ -36,7 +36,7 @@ DEADLINE = ClientTimeout(total=DEADLINE_S)
 
 
 def alone(members: dict[int, str] | None = None) -> aioraft.Node[int]:
-    """Return a single-node cluster or, with `members`, a node whose peers do not run."""
+    """Return the node of a single-node cluster or, with `members`, a node whose peers do not run."""
     return aioraft.Node(
         id=1,
         members=members or {1: "127.0.0.1:7401"},
@@ -54,7 +54,7 @@ async def read_events(response: ClientResponse) -> AsyncIterator[dict[str, Any]]
 
 
 @on_every_loop
-async def test_it_says_how_the_node_is(server: str) -> None:
+async def test_health_readiness_and_status_are_served(server: str) -> None:
     node = alone()
     async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
         await node.ready()
@@ -83,8 +83,8 @@ async def test_it_says_how_the_node_is(server: str) -> None:
 
 @pytest.mark.asyncio
 async def test_a_node_without_a_leader_is_alive_and_not_ready_and_says_why(server: str) -> None:
-    lonely = alone({1: "127.0.0.1:7401", 2: "127.0.0.1:1"})
-    async with SERVERS[server](lonely) as url, ClientSession(timeout=DEADLINE) as session:
+    leaderless = alone({1: "127.0.0.1:7401", 2: "127.0.0.1:1"})
+    async with SERVERS[server](leaderless) as url, ClientSession(timeout=DEADLINE) as session:
         async with session.get(url + "healthz") as response:
             assert response.status == 200
         async with session.get(url + "readyz") as response:
@@ -95,7 +95,7 @@ async def test_a_node_without_a_leader_is_alive_and_not_ready_and_says_why(serve
 
 
 @pytest.mark.asyncio
-async def test_events_tell_what_was_and_what_is_new_and_end_with_the_application(server: str) -> None:
+async def test_events_stream_the_state_and_its_updates_and_end_with_the_application(server: str) -> None:
     node = alone()
     async with ClientSession(timeout=DEADLINE) as session:
         async with SERVERS[server](node) as url:
@@ -119,11 +119,11 @@ async def test_events_tell_what_was_and_what_is_new_and_end_with_the_application
 async def test_events_are_in_order_after_the_clock_was_set_back(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
     node = alone()
     async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
-        watch = Recorder.of(node)
-        await until(lambda: len(watch._samples) > 1, "there are samples")
+        recorder = Recorder.of(node)
+        await until(lambda: len(recorder._samples) > 1, "there are samples")
         clock = types.SimpleNamespace(time=lambda: time.time() - 3600, clock_gettime=time.clock_gettime)
         monkeypatch.setattr(_admin, "time", clock)
-        await until(lambda: watch._state["now"] < time.time() - 3000, "the new time is known")
+        await until(lambda: recorder._state["now"] < time.time() - 3000, "the new time is known")
         async with session.get(url + "events") as response:
             event = await anext(read_events(response))
         times = [one["at"] for one in event["samples"]]
@@ -132,7 +132,7 @@ async def test_events_are_in_order_after_the_clock_was_set_back(server: str, mon
 
 
 @pytest.mark.asyncio
-async def test_events_tell_that_a_node_has_ended_or_serves_a_client_no_longer(server: str) -> None:
+async def test_events_report_a_closed_node_and_a_client_that_lost_its_host(server: str) -> None:
     node = alone()
     async with (
         node,
@@ -144,20 +144,20 @@ async def test_events_tell_that_a_node_has_ended_or_serves_a_client_no_longer(se
                 if event["node"]["leader"] == 1:
                     break
             assert [peer["connected"] for peer in event["node"]["peers"]] == [True]
-            watch = Recorder.of(node)
-            await until(lambda: bool(watch._leaderships), "the leader is noted")
+            recorder = Recorder.of(node)
+            await until(lambda: bool(recorder._leaderships), "the leader is noted")
             await node.aclose()
             async for event in read_events(response):
                 if event["node"]["leader"] is None:
                     break
             assert event["node"]["trouble"].startswith("no node serves this client: ")
             assert [peer["connected"] for peer in event["node"]["peers"]] == [False]
-        await until(lambda: watch._leaderships[-1]["leader"] is None, "the end of the leader is noted")
-        watch.end()
+        await until(lambda: recorder._leaderships[-1]["leader"] is None, "the end of the leader is noted")
+        recorder.end()
 
 
 @pytest.mark.asyncio
-async def test_events_tell_who_holds_which_lock(server: str) -> None:
+async def test_events_list_the_holders_of_locks(server: str) -> None:
     node = alone()
     async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session, node.lock("invoices"):
         async with session.get(url + "events") as response:
@@ -211,7 +211,7 @@ async def test_commands_need_the_token(server: str) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_token_from_a_file_counts_without_the_end_of_its_line(server: str) -> None:
+async def test_a_trailing_newline_of_the_token_is_ignored_with_a_warning(server: str) -> None:
     with pytest.warns(UserWarning, match="^token begins or ends with white space"):
         async with (
             SERVERS[server](alone(), token=f"{TOKEN}\n") as url,
@@ -222,7 +222,7 @@ async def test_a_token_from_a_file_counts_without_the_end_of_its_line(server: st
 
 
 @pytest.mark.asyncio
-async def test_locks_are_found_by_what_is_told_of_them(server: str) -> None:
+async def test_locks_can_be_searched_by_their_note(server: str) -> None:
     node = alone()
     async with (
         SERVERS[server](node) as url,
@@ -292,7 +292,7 @@ async def test_a_browser_can_tell_clients_apart(server: str) -> None:
 
 
 @pytest.mark.asyncio
-async def test_commands_change_who_leads_and_who_is_a_member(server: str) -> None:
+async def test_routes_for_members_and_leader_run_valid_requests_and_refuse_others(server: str) -> None:
     node = alone()
     async with SERVERS[server](node, token=TOKEN) as url, ClientSession(timeout=DEADLINE) as session:
         await node.ready()
@@ -321,7 +321,7 @@ async def test_commands_change_who_leads_and_who_is_a_member(server: str) -> Non
 
 
 @pytest.mark.asyncio
-async def test_a_body_with_too_many_lists_inside_each_other_is_refused(server: str) -> None:
+async def test_a_deeply_nested_json_body_is_refused(server: str) -> None:
     node = alone()
     async with SERVERS[server](node, token=TOKEN) as url, ClientSession(timeout=DEADLINE) as session:
         await node.ready()
@@ -331,7 +331,7 @@ async def test_a_body_with_too_many_lists_inside_each_other_is_refused(server: s
 
 
 @pytest.mark.asyncio
-async def test_only_pages_of_the_cluster_may_read(server: str) -> None:
+async def test_cors_allows_only_the_origins_of_members_and_configured_ones(server: str) -> None:
     node = alone()
     async with (
         SERVERS[server](node, origins=["https://raft.example.org"]) as url,
@@ -362,7 +362,7 @@ async def test_only_pages_of_the_cluster_may_read(server: str) -> None:
 
 
 @pytest.mark.asyncio
-async def test_the_page_and_its_files_are_there(server: str) -> None:
+async def test_the_dashboard_and_its_files_are_served(server: str) -> None:
     async with SERVERS[server](alone()) as url, ClientSession(timeout=DEADLINE) as session:
         async with session.get(url.removesuffix("/")) as response:
             assert (response.status, str(response.url)) == (200, url)

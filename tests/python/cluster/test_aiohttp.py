@@ -1,4 +1,4 @@
-"""aioraft.aiohttp: a node lives as long as its application, and is driven over HTTP."""
+"""aioraft.aiohttp: a node starts and closes with its application, whose handlers can call it."""
 
 from __future__ import annotations
 
@@ -80,5 +80,5 @@ async def test_without_aiohttp_the_import_says_what_to_install() -> None:
     assert "pip install 'aioraft[aiohttp]'" in done.stdout
 
 
-async def test_a_node_that_is_not_started_has_nothing_to_hand_over() -> None:
+async def test_hand_over_does_nothing_on_an_unstarted_node() -> None:
     await aioraft.aiohttp.hand_over(make_node())

@@ -36,7 +36,7 @@ class Sum:
     of: tuple[int, ...]
 
 
-class Told(Adder):
+class QueryableAdder(Adder):
     """An `Adder` with queries, and with results that are not of built-in types."""
 
     def apply(self, entry: aioraft.Entry) -> Any:
@@ -105,13 +105,13 @@ async def use(cluster: aioraft.Calls[int]) -> list[Any]:
 
 
 async def test_a_client_can_do_what_a_node_can(raft_cluster: RaftCluster) -> None:
-    async with raft_cluster(3, Told) as cluster, cluster.connect() as client:
+    async with raft_cluster(3, QueryableAdder) as cluster, cluster.connect() as client:
         seen = await use(client)
         assert seen[0] == 1
         assert sorted(seen[1]) in ([3, 6], [4, 6])
         assert seen[2:] == ["told to fail", "OutOfStock('bolt')", 6, b"4"]
         assert (client.status().role, client.id > 2**63) == ("client", True)
-    async with raft_cluster(3, Told) as cluster:
+    async with raft_cluster(3, QueryableAdder) as cluster:
         assert (await use(cluster.nodes[0]))[2:] == ["told to fail", "bolt", 6, b"4"]
 
 
@@ -123,8 +123,8 @@ async def test_a_client_that_has_lost_all_nodes_shows_none_as_connected(raft_clu
         assert client.status().leader is None
 
 
-async def test_results_arrive_as_builtin_types_and_exceptions_as_what_both_know(raft_cluster: RaftCluster) -> None:
-    async with raft_cluster(1, Told) as cluster, cluster.connect() as client:
+async def test_results_arrive_as_builtin_types_and_custom_exceptions_as_remote_error(raft_cluster: RaftCluster) -> None:
+    async with raft_cluster(1, QueryableAdder) as cluster, cluster.connect() as client:
         await client.propose(b"5")
         assert await client.propose(b"sum") == {"total": 5, "of": [5]}
         with pytest.raises(aioraft.ApplyError, match="told to fail") as raised:
@@ -134,11 +134,11 @@ async def test_results_arrive_as_builtin_types_and_exceptions_as_what_both_know(
             await client.propose(b"none left")
         assert isinstance(raised.value.__cause__, aioraft.RemoteError)
         assert raised.value.__cause__.type.endswith("test_clients.OutOfStock")
-        with pytest.raises(aioraft.ApplyError, match="which no client can be sent"):
+        with pytest.raises(aioraft.ApplyError, match="which cannot be sent to a client"):
             await client.propose(b"nothing to send")
 
 
-async def test_a_state_machine_without_queries_says_so(raft_cluster: RaftCluster) -> None:
+async def test_query_raises_if_the_state_machine_does_not_implement_it(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster, cluster.connect() as client:
         for one in (client, cluster.nodes[0]):
             with pytest.raises(NotImplementedError, match=r"Adder has no query\(\)"):
@@ -151,13 +151,13 @@ async def test_a_state_machine_without_queries_says_so(raft_cluster: RaftCluster
 
 
 @pytest.mark.parametrize("its_end", ["is killed", "closes"])
-async def test_what_is_under_way_goes_on_at_another_node(raft_cluster: RaftCluster, its_end: str) -> None:
+async def test_calls_in_flight_continue_on_another_node(raft_cluster: RaftCluster, its_end: str) -> None:
     async def add_ones() -> None:
-        while not is_enough.is_set():
+        while not should_stop.is_set():
             results.append(await client.propose(b"1"))
 
     results: list[int] = []
-    is_enough = asyncio.Event()
+    should_stop = asyncio.Event()
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client, asyncio.TaskGroup() as tasks:
         for _ in range(8):
             tasks.create_task(add_ones())
@@ -167,7 +167,7 @@ async def test_what_is_under_way_goes_on_at_another_node(raft_cluster: RaftClust
         by_then = len(results)
         await until(lambda: len(results) > by_then + 100, "results from another node")
         assert await host_of(client) != host
-        is_enough.set()
+        should_stop.set()
     assert sorted(results) == list(range(1, len(results) + 1))
 
 
@@ -188,7 +188,7 @@ async def test_commits_go_on_without_a_gap(raft_cluster: RaftCluster) -> None:
 # Locks
 
 
-async def test_a_node_and_a_client_stand_for_the_same_election(raft_cluster: RaftCluster) -> None:
+async def test_a_node_and_a_client_are_candidates_in_the_same_election(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         node = cluster.nodes[0]
         elections = {client.id: client.election("boss"), node.id: node.election("boss")}
@@ -246,7 +246,9 @@ async def test_a_client_that_is_cut_off_is_cancelled_before_another_one_gets_its
         assert third.token > second.token
 
 
-async def test_an_expired_session_says_so(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
+async def test_an_expired_session_loses_its_locks_and_fails_its_calls(
+    raft_cluster: RaftCluster, tmp_path: pathlib.Path
+) -> None:
     async def hold() -> None:
         async with client.lock("one", ttl=1000) as grant:
             held.set_result(grant)
@@ -280,7 +282,7 @@ async def test_an_expired_session_says_so(raft_cluster: RaftCluster, tmp_path: p
 
 
 def alone(path: Any) -> aioraft.Node[int]:
-    """A cluster of one node, with a socket for clients."""
+    """Return the node of a single-node cluster, which serves clients on the Unix socket `path`."""
     return aioraft.Node(
         id=1,
         members={1: "127.0.0.1:1"},
@@ -292,7 +294,7 @@ def alone(path: Any) -> aioraft.Node[int]:
     )
 
 
-async def test_a_nodes_socket_is_its_own_and_its_users(tmp_path: pathlib.Path) -> None:
+async def test_a_unix_socket_is_private_and_replaces_no_other_socket_or_file(tmp_path: pathlib.Path) -> None:
     path = tmp_path / "app.sock"
     async with alone(path), aioraft.connect(f"unix:{path}") as client:
         assert repr(client) == f"<aioraft.Client of 'default': unix:{path}>"
@@ -311,8 +313,8 @@ async def test_a_nodes_socket_is_its_own_and_its_users(tmp_path: pathlib.Path) -
             alone(wrong)
 
 
-async def test_what_is_too_long_fails_by_itself_and_other_calls_go_on(raft_cluster: RaftCluster) -> None:
-    async with raft_cluster(1, Told) as cluster, cluster.connect() as client:
+async def test_an_oversized_request_or_result_fails_only_its_own_call(raft_cluster: RaftCluster) -> None:
+    async with raft_cluster(1, QueryableAdder) as cluster, cluster.connect() as client:
         session = client.id
         async with client.lock("one", ttl=1000) as grant:
             asked = [asyncio.ensure_future(client.query(bytes(13 << 20))), asyncio.ensure_future(client.propose(b"1"))]
@@ -331,7 +333,7 @@ async def test_what_is_too_long_fails_by_itself_and_other_calls_go_on(raft_clust
 # Starting and closing
 
 
-async def test_what_is_wrong_is_said_before_anything_is_opened() -> None:
+async def test_invalid_arguments_and_early_calls_fail_without_connecting() -> None:
     for given in ("10.0.0.1", "/run/app.sock", [], [7], None, b"a:1", "unix:", "unix:" + "x" * 200, ["a:1", "b"]):
         with pytest.raises(aioraft.ConfigError, match="must be"):
             aioraft.connect(given)  # type: ignore[arg-type]
@@ -347,13 +349,13 @@ async def test_what_is_wrong_is_said_before_anything_is_opened() -> None:
             pass
 
 
-async def test_a_client_of_another_cluster_is_turned_away(raft_cluster: RaftCluster) -> None:
+async def test_a_client_of_another_cluster_is_refused(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         with pytest.raises(aioraft.ConfigError, match=r'cluster "other"|cluster "default"'):
             await aioraft.connect(cluster.nodes[0].address, cluster="other").start()
 
 
-async def test_a_start_that_reaches_nobody_can_be_given_up() -> None:
+async def test_a_start_that_reaches_no_node_can_be_cancelled() -> None:
     client = aioraft.connect("127.0.0.1:1", config=TEST_CONFIG)
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.2):
@@ -372,7 +374,7 @@ async def test_a_start_under_way_ends_when_the_client_is_closed() -> None:
         await starting
 
 
-async def test_a_closed_client_says_so_and_what_it_held_is_free_at_once(raft_cluster: RaftCluster) -> None:
+async def test_a_closed_client_refuses_calls_and_its_locks_are_free_at_once(raft_cluster: RaftCluster) -> None:
     async def hold() -> None:
         async with client.lock("one", ttl=1000) as grant:
             held.set_result(grant)
@@ -398,7 +400,7 @@ async def test_a_closed_client_says_so_and_what_it_held_is_free_at_once(raft_clu
             pass
 
 
-async def test_a_client_that_closes_keeps_a_lock_under_which_work_goes_on(raft_cluster: RaftCluster) -> None:
+async def test_a_closing_client_keeps_a_lock_whose_body_still_runs(raft_cluster: RaftCluster) -> None:
     may_end = asyncio.Event()
 
     async def hold(client: aioraft.Client) -> None:
@@ -429,7 +431,7 @@ async def test_a_client_that_closes_keeps_a_lock_under_which_work_goes_on(raft_c
 async def test_a_node_forgets_commands_for_which_clients_no_longer_wait(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster, cluster.connect(session_ttl=SESSION_S) as client:
 
-        async def propose_in_vain() -> None:
+        async def propose_and_time_out() -> None:
             with pytest.raises((aioraft.ProposalTimeoutError, aioraft.OutcomeUnknownError)):
                 await client.propose(b"1", timeout=0.05)
 
@@ -439,12 +441,12 @@ async def test_a_node_forgets_commands_for_which_clients_no_longer_wait(raft_clu
             await cluster.crash(number)
         calls = functools.partial(lambda node: node.metrics().clients.calls, cluster.nodes[host - 1])
         async with asyncio.timeout(DEADLINE):
-            await asyncio.gather(*(propose_in_vain() for _ in range(100)))
+            await asyncio.gather(*(propose_and_time_out() for _ in range(100)))
             while calls() >= 100:
-                await propose_in_vain()
+                await propose_and_time_out()
 
 
-async def test_a_free_lock_is_had_through_every_node(raft_cluster: RaftCluster) -> None:
+async def test_a_client_acquires_a_free_lock_through_any_node(raft_cluster: RaftCluster) -> None:
     """A client switches from a follower to the leader as soon as it knows the leader."""
     async with raft_cluster(3, Adder) as cluster:
         await cluster.leader()

@@ -59,7 +59,7 @@ async def test_commands_and_queries_have_their_types(cluster: Cluster[Any]) -> N
         assert type(raised.value.__cause__) is OverflowError
 
 
-async def test_what_would_stop_the_nodes_does_not_enter_the_log(cluster: Cluster[Any]) -> None:
+async def test_commands_that_would_stop_the_nodes_do_not_enter_the_log(cluster: Cluster[Any]) -> None:
     mistaken = {"prices": Dict[str](), "hits": Set[str](), "nothing": Counter(), "jobs": Queue[int]()}
     async with connect(cluster, **mistaken) as client:
         with pytest.raises(TypeError, match=r"Dict.put: Expected `object`, got `str` - at `value`; nothing was sent"):
@@ -77,7 +77,7 @@ async def test_what_would_stop_the_nodes_does_not_enter_the_log(cluster: Cluster
     assert await Counter.on(cluster.nodes[0], "hits").value() == 0
 
 
-async def test_concurrent_commands_share_a_question(cluster: Cluster[Any]) -> None:
+async def test_concurrent_commands_share_one_admission_query(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         hits = Counter.on(client, "hits")
         await hits.add(0)  # every voter has reported its commands
@@ -94,7 +94,7 @@ async def test_concurrent_commands_keep_their_order_whatever_their_size_and_time
         assert [(await jobs.get()).item[0] for _ in range(4)] == ["a", "b", "c", "d"]
 
 
-async def test_of_concurrent_commands_only_those_fail_that_would_stop_the_nodes(cluster: Cluster[Any]) -> None:
+async def test_an_invalid_command_does_not_fail_concurrent_ones(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         prices, nothing = Dict[Any].on(client, "prices"), Counter.on(client, "nothing")
         await prices.put("nut", Price(1))
@@ -117,13 +117,13 @@ async def test_long_commands_and_cancelled_ones_hold_up_no_others(cluster: Clust
         assert await jobs.size() == len(items)
 
 
-async def test_a_node_that_does_not_know_the_shared_question_is_asked_for_each_command(
+async def test_an_older_node_gets_one_admission_query_per_command(
     cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def of_an_older_release(*_: object) -> bool:
+    def refuse_like_an_older_release(*_: object) -> bool:
         raise aioraft.ConfigError("the client asks for something that a newer aioraft has written")
 
-    monkeypatch.setattr("aioraft.objects._objects.Answers._admits_all", of_an_older_release)
+    monkeypatch.setattr("aioraft.objects._objects.Answers._admits_all", refuse_like_an_older_release)
     async with connect(cluster) as client:
         hits = Counter.on(client, "hits")
         assert sorted(await asyncio.gather(hits.add(), hits.add())) == [1, 2]
@@ -171,7 +171,7 @@ async def test_consumers_at_nodes_and_clients_share_a_queue(cluster: Cluster[Any
     assert sorted(done, key=int) == [str(number) for number in range(30)]
 
 
-async def test_a_client_can_ask_a_queue_without_waiting(cluster: Cluster[Any]) -> None:
+async def test_a_client_can_poll_a_queue_without_waiting(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         jobs = Queue[str].on(client, "jobs")
         with pytest.raises(aioraft.ReadTimeoutError, match="there was no item"):
@@ -192,7 +192,7 @@ class Bell(aioraft.Replicated):
         await self.listeners.wait()
 
 
-async def test_what_is_on_nodes_only_says_so() -> None:
+async def test_fields_and_waiters_are_not_available_on_a_client() -> None:
     async with Cluster(1, lambda: Objects({"bell": Bell(5)})) as cluster, connect(cluster, bell=Bell(1)) as client:
         bell = Bell.on(client, "bell")
         with pytest.raises(AttributeError, match=r"Bell.rung is on the nodes, .* read it by a query"):
@@ -207,7 +207,7 @@ async def test_what_is_on_nodes_only_says_so() -> None:
             connect(cluster, bell=bell)
 
 
-async def test_the_next_client_takes_the_objects_of_one_that_has_ended() -> None:
+async def test_a_new_client_can_reuse_the_objects_of_a_closed_one() -> None:
     objects = {"hits": Counter()}
     with pytest.raises(aioraft.ReadTimeoutError):
         await aioraft.connect("127.0.0.1:1", objects=objects, config=TEST_CONFIG, timeout=0.1).start()
@@ -221,8 +221,8 @@ async def test_the_next_client_takes_the_objects_of_one_that_has_ended() -> None
 
 async def test_clients_through_a_rolling_upgrade(tmp_path: pathlib.Path) -> None:
     async with Cluster(3, builds(new, old, old, new), data_dir=tmp_path) as cluster:
-        impatient = dataclasses.replace(TEST_CONFIG, propose_timeout=0.5)
-        async with cluster.connect(config=impatient) as first, connect(cluster) as second:
+        short_timeout = dataclasses.replace(TEST_CONFIG, propose_timeout=0.5)
+        async with cluster.connect(config=short_timeout) as first, connect(cluster) as second:
             upgraded, before = New.on(first, "it"), Old.on(second, "it")
             assert await upgraded.add(99) == 99
             assert await before.add(2) == 101

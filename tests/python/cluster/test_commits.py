@@ -1,4 +1,4 @@
-"""aioraft.Commits: a cursor that a cancelled wait does not move."""
+"""aioraft.Commits: an iterator over committed entries. Cancelling a wait for the next entry loses no entry."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def test_entries_and_batches_share_the_cursor() -> None:
     assert [entry.data for entry in await anext(resumed.batches())] == [b"3", b"4"]
 
 
-async def test_one_task_at_a_time() -> None:
+async def test_only_one_task_at_a_time_may_iterate() -> None:
     commits = aioraft.Commits(StubCore().as_core(), 0)
     waiting = asyncio.create_task(anext(commits))
     await settle()
@@ -59,7 +59,7 @@ async def test_one_task_at_a_time() -> None:
     waiting.cancel()
 
 
-async def test_it_ends_when_the_node_closes_and_raises_when_it_has_failed() -> None:
+async def test_iteration_ends_when_the_node_closes_and_raises_when_the_node_fails() -> None:
     core = StubCore()
     waiting = asyncio.create_task(_read_all(aioraft.Commits(core.as_core(), 0)))
     await settle()
@@ -79,7 +79,7 @@ async def _read_all(commits: aioraft.Commits) -> list[bytes]:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
-async def test_a_reader_that_stops_costs_nothing(tmp_path: pathlib.Path) -> None:
+async def test_a_stalled_commits_reader_does_not_buffer_entries_in_memory(tmp_path: pathlib.Path) -> None:
     config = aioraft.Config(entry_cache_bytes=64 * 1024, max_unapplied_bytes=64 * 1024)
     count, size = 20_000, 1000
 
@@ -100,7 +100,7 @@ async def test_a_reader_that_stops_costs_nothing(tmp_path: pathlib.Path) -> None
             assert (await anext(reader)).data == b"first"
         before = resident_bytes()
         await fill(node)
-        # The log's index grows by a twentieth of the data. A queue for even one reader would hold all of it.
+        # The log's index takes a twentieth of the data's size. A queue for even one reader would hold all the data.
         assert resident_bytes() - before < count * size / 4
         for reader in readers:
             assert (await anext(reader)).data == bytes(size)

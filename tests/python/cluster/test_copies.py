@@ -23,7 +23,7 @@ pytestmark = pytest.mark.asyncio
 
 
 @pytest.fixture(autouse=True)
-def at_each_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+def compare_at_each_entry(monkeypatch: pytest.MonkeyPatch) -> None:
     """Compare the copies at every entry, instead of about every 20 seconds."""
     monkeypatch.setattr(_copies, "PERIOD_NS", 1)
 
@@ -71,7 +71,7 @@ class Prices(aioraft.Replicated):
         self.highest = max(self.highest, self.factor * price)
 
 
-class Dearer(Prices):
+class DoubledPrices(Prices):
     factor = 2
 
 
@@ -85,13 +85,13 @@ CASES: list[tuple[Callable[[], Any], Callable[[], Any], Callable[[aioraft.Node[A
     (Quiet, QuietDoubling, propose, r"state_digest()"),
     (
         lambda: Objects({"it": Prices()}),
-        lambda: Objects({"it": Dearer()}),
+        lambda: Objects({"it": DoubledPrices()}),
         lambda node: node.objects["it"].put("bolt", 5),  # type: ignore[attr-defined]
         "it.prices['bolt']",
     ),
     (
         lambda: Objects({"it": Prices()}),
-        lambda: Objects({"it": Dearer()}),
+        lambda: Objects({"it": DoubledPrices()}),
         lambda node: node.objects["it"].note(5),  # type: ignore[attr-defined]
         "it.highest",
     ),
@@ -105,7 +105,7 @@ CASES: list[tuple[Callable[[], Any], Callable[[], Any], Callable[[aioraft.Node[A
 
 
 @pytest.mark.parametrize(("make", "make_other", "change", "part"), CASES)
-async def test_all_nodes_say_that_one_has_another_state(
+async def test_all_nodes_report_a_replica_whose_state_differs(
     make: Callable[[], Any],
     make_other: Callable[[], Any],
     change: Callable[[aioraft.Node[Any]], Awaitable[Any]],
@@ -140,7 +140,9 @@ class Odd(Kept):
 
 
 @pytest.mark.parametrize("make", [Odd, lambda: Objects({"it": Counter()}, Odd())])
-async def test_what_cannot_be_compared_harms_nobody(make: Callable[[], Any], caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_state_that_cannot_be_compared_is_only_logged(
+    make: Callable[[], Any], caplog: pytest.LogCaptureFixture
+) -> None:
     async with Cluster(3, make) as cluster:
         for node in cluster.nodes:
             assert type(await node.propose(b"1")) is list
@@ -157,7 +159,7 @@ async def test_what_cannot_be_compared_harms_nobody(make: Callable[[], Any], cap
         ((1, b"a"), (1, b"b"), False),
     ],
 )
-async def test_results_are_compared_by_what_they_hold(one: object, other: object, is_same: bool) -> None:
+async def test_results_are_compared_by_value(one: object, other: object, is_same: bool) -> None:
     assert (_copies.value_digest(one) == _copies.value_digest(other)) is is_same
     assert _copies.value_digest([one, {1, 2}]) is None
     assert _copies.value_digest([object()]) is None
@@ -192,7 +194,9 @@ async def test_the_state_is_compared_once_in_each_period(monkeypatch: pytest.Mon
     assert compared == sorted(set(periods))[1:]
 
 
-async def test_what_is_changed_in_place_on_one_node_is_found(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_state_mutated_in_place_on_one_node_is_reported_as_a_difference(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     async with Cluster(3, lambda: Objects({"it": Limits()})) as cluster:
         everywhere = [Limits.on(node, "it") for node in cluster.nodes]
         await everywhere[0].touch()
@@ -205,7 +209,7 @@ async def test_what_is_changed_in_place_on_one_node_is_found(capsys: pytest.Capt
         assert "difference  the copies of the state differ: it.by_name differs on node 2" in capsys.readouterr().out
 
 
-async def test_the_row_that_differs_is_named_and_of_several_none() -> None:
+async def test_a_differing_row_is_named_only_if_it_is_the_only_one() -> None:
     prices = [Prices(), Prices()]
     for it in prices:
         Objects({"it": it})
@@ -225,7 +229,9 @@ async def test_the_row_that_differs_is_named_and_of_several_none() -> None:
     assert name() == "it.prices"
 
 
-async def test_what_is_the_same_is_found_to_be(tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_equal_copies_are_never_reported_as_different(
+    tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
+) -> None:
     """Equal copies also compare equal after a restore, and when local settings or hash orders differ between nodes."""
 
     def make() -> Objects:
@@ -251,7 +257,7 @@ async def test_what_is_the_same_is_found_to_be(tmp_path: pathlib.Path, caplog: p
     assert not [record for record in caplog.records if record.name == "aioraft.copies"]
 
 
-async def test_a_copy_that_is_the_same_again_is_told(tmp_path: pathlib.Path) -> None:
+async def test_a_difference_is_no_longer_reported_once_the_replicas_are_equal_again(tmp_path: pathlib.Path) -> None:
     kinds = builds(Kept, Kept, Doubling, Kept)
     async with Cluster(3, kinds, data_dir=tmp_path) as cluster:
         while not all(node.status().difference for node in cluster.nodes):

@@ -27,7 +27,7 @@ async def lead(election: Election, place: Place) -> str:
     return "resigned"
 
 
-async def test_observers_that_give_up_leave_one_call_behind(raft_cluster: RaftCluster) -> None:
+async def test_cancelled_waits_of_an_observer_share_one_pending_watch(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         [node] = cluster.nodes
         election = node.election("nobody")
@@ -44,7 +44,7 @@ async def test_observers_that_give_up_leave_one_call_behind(raft_cluster: RaftCl
             assert await anext(leaders) == Leader(1, grant.token)
 
 
-async def test_everybody_sees_who_leads(raft_cluster: RaftCluster) -> None:
+async def test_an_observer_sees_each_new_leader(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, observer = (node.election("one", ttl=LONG_S) for node in cluster.nodes)
         place = Place()
@@ -70,7 +70,7 @@ async def test_everybody_sees_who_leads(raft_cluster: RaftCluster) -> None:
                 pass
 
 
-async def test_who_resigns_ends_quietly_and_can_stand_again(raft_cluster: RaftCluster) -> None:
+async def test_resigning_raises_nothing_and_the_candidate_can_lead_again(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         election = cluster.nodes[0].election("one", ttl=LONG_S)
         await election.resign()  # has no effect: this candidate does not lead
@@ -152,9 +152,7 @@ async def test_an_election_with_tasks(raft_cluster: RaftCluster) -> None:
         assert [watcher.stopped for watcher in watchers] == [1, 1, 1]
 
 
-async def test_an_election_that_was_refused_once_goes_on(
-    raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_election_retries_after_a_refusal(raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     async with raft_cluster(1, Adder) as cluster:
         election = LeaderElection(cluster.nodes[0], "one", ttl=LONG_S)
         refusals = [aioraft.RaftError("this client has too many locks")]
@@ -196,7 +194,7 @@ async def test_a_task_that_cannot_start_stops_those_before_it(raft_cluster: Raft
             pass
 
 
-async def test_a_task_that_cannot_stop_keeps_neither_the_others_nor_the_leadership(raft_cluster: RaftCluster) -> None:
+async def test_other_tasks_stop_and_leadership_ends_if_one_task_cannot_stop(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         election = LeaderElection(cluster.nodes[0], "one", ttl=LONG_S)
         tasks = [Unstoppable(), Watcher()]

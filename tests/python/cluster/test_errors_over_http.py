@@ -89,7 +89,7 @@ def raising(*errors: Exception) -> Work:
 
 
 def of(kind: type[aioraft.RaftError]) -> aioraft.RaftError:
-    """Return an error of this type. If the type takes a flag for the outcome, the flag means "not committed"."""
+    """Return an error of type `kind`. If the constructor takes the outcome, it is "not committed"."""
     sentence = f"node 2 ({PLACE}) does not answer"
     if issubclass(kind, (aioraft.AppliedWithoutResultError, aioraft.ApplyError, aioraft.Compacted)):
         return kind(sentence, 7)
@@ -127,7 +127,7 @@ async def test_mistakes_of_the_program_are_left_to_the_web_server(serve: Any) ->
 
 
 @SERVERS
-async def test_half_an_answer_is_not_followed_by_another_one(serve: Any) -> None:
+async def test_an_error_after_a_partial_response_aborts_the_response(serve: Any) -> None:
     async with serve(raising(of(aioraft.ReadTimeoutError))) as url, ClientSession(timeout=DEADLINE) as session:
         with pytest.raises(ClientError):
             async with session.get(f"{url}/begun") as response:
@@ -135,7 +135,7 @@ async def test_half_an_answer_is_not_followed_by_another_one(serve: Any) -> None
 
 
 @SERVERS
-async def test_it_can_be_left_out(serve: Any) -> None:
+async def test_error_responses_can_be_disabled(serve: Any) -> None:
     work = raising(of(aioraft.NodeClosedError))
     async with (
         serve(work, answers_errors=False) as url,
@@ -145,7 +145,7 @@ async def test_it_can_be_left_out(serve: Any) -> None:
         assert response.status == 500
 
 
-async def test_without_a_majority_it_says_when_to_come_again() -> None:
+async def test_without_a_majority_the_response_is_503_with_retry_after() -> None:
     with reserved_addresses(3) as members:
         node = alone(members)
 
@@ -170,21 +170,21 @@ async def own(request: web.Request, handler: Handler) -> web.StreamResponse:
 
 
 @pytest.mark.parametrize("place", ["before", "after", "round"])
-async def test_a_middleware_comes_first(place: str) -> None:
+async def test_the_applications_middleware_takes_precedence(place: str) -> None:
     async def fail(_: web.Request) -> web.Response:
         raise of(aioraft.ReadTimeoutError)
 
-    app = whole = web.Application(middlewares=[own] if place == "before" else [])
+    app = root = web.Application(middlewares=[own] if place == "before" else [])
     app.router.add_get("/", fail)
     aioraft.aiohttp.setup(app, alone())
     if place == "after":
         app.middlewares.append(own)
     if place == "round":
-        whole = web.Application(middlewares=[own])
-        whole.add_subapp("/below", app)
+        root = web.Application(middlewares=[own])
+        root.add_subapp("/below", app)
     path = "/below/" if place == "round" else "/"
     async with (
-        running(whole) as url,
+        running(root) as url,
         ClientSession(timeout=DEADLINE) as session,
         session.get(url + path) as response,
     ):
@@ -192,7 +192,7 @@ async def test_a_middleware_comes_first(place: str) -> None:
 
 
 @pytest.mark.parametrize("kind", [aioraft.ReadTimeoutError, TimeoutError, Exception])
-async def test_an_exception_handler_comes_first(kind: type[Exception]) -> None:
+async def test_the_applications_exception_handler_takes_precedence(kind: type[Exception]) -> None:
     app = FastAPI(lifespan=aioraft.asgi.lifespan(alone()))
 
     @app.get("/")

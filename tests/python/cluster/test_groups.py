@@ -28,12 +28,12 @@ async def test_a_group_is_created_once_however_many_open_it(raft_cluster: RaftCl
         rooms = groups_of(cluster.nodes, "rooms", Room)
         opened = await asyncio.gather(*(of_node.open("lobby") for of_node in rooms for _ in range(10)))
         assert {len(of_node) for of_node in rooms} == {1}
-        assert len(set(map(id, opened))) == 3  # on each node it is the same object for all callers
+        assert len(set(map(id, opened))) == 3  # all callers on one node get the same object
         lengths = await asyncio.gather(*(room.state.say("hello") for room in opened))
         assert sorted(lengths) == list(range(1, 31))
 
 
-async def test_kinds_and_names_are_apart(raft_cluster: RaftCluster) -> None:
+async def test_each_kind_and_name_has_its_own_state(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         rooms, sums = groups_of(cluster.nodes, "rooms", Room), groups_of(cluster.nodes, "sums", Kept)
         [lobby, *_], [cellar, *_], [total, *_] = [
@@ -51,7 +51,7 @@ async def test_kinds_and_names_are_apart(raft_cluster: RaftCluster) -> None:
         assert await (await rooms[0].open(longest)).state.say("hello") == 1
 
 
-async def test_a_group_of_another_node_shows_up_here(raft_cluster: RaftCluster) -> None:
+async def test_a_group_created_on_one_node_appears_on_another(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         here, there, _ = groups_of(cluster.nodes, "rooms", Room)
         assert "lobby" not in here
@@ -63,7 +63,7 @@ async def test_a_group_of_another_node_shows_up_here(raft_cluster: RaftCluster) 
         assert await here["lobby"].state.read() == ["hello"]
 
 
-async def test_a_kind_that_comes_late_gets_the_groups_that_exist(raft_cluster: RaftCluster) -> None:
+async def test_a_kind_registered_late_gets_the_existing_groups(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         first, *others = cluster.nodes
         sums = groups_of(others, "sums", Kept)
@@ -78,7 +78,7 @@ async def test_a_kind_that_comes_late_gets_the_groups_that_exist(raft_cluster: R
         assert await (await late.open("one")).propose(b"5") == 6
 
 
-async def test_commands_of_objects_wait_for_a_kind_that_comes_late(raft_cluster: RaftCluster) -> None:
+async def test_commands_of_objects_wait_until_each_node_has_registered_the_kind(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         first, *others = cluster.nodes
         [lobby, _] = await open_on_all(groups_of(others, "rooms", Room), "lobby")
@@ -91,7 +91,7 @@ async def test_commands_of_objects_wait_for_a_kind_that_comes_late(raft_cluster:
         assert await (await late.open("lobby")).state.read() == ["who is there?"]
 
 
-async def test_commands_of_objects_do_not_wait_for_a_node_that_is_away(raft_cluster: RaftCluster) -> None:
+async def test_commands_of_objects_do_not_wait_for_a_closed_node(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         *others, third = cluster.nodes
         rooms = groups_of(others, "rooms", Room)
@@ -103,7 +103,7 @@ async def test_commands_of_objects_do_not_wait_for_a_node_that_is_away(raft_clus
         assert await (await rooms[1].open("cellar")).state.say("who is there?") == 1
 
 
-async def test_a_removed_group_ends_its_calls_and_begins_anew(raft_cluster: RaftCluster) -> None:
+async def test_a_removed_group_fails_its_calls_and_is_empty_when_reopened(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         rooms = groups_of(cluster.nodes, "rooms", Room)
         former = await open_on_all(rooms, "lobby")
@@ -150,7 +150,7 @@ async def test_wrong_names(raft_cluster: RaftCluster, name: Any) -> None:
         assert name not in rooms
 
 
-async def test_a_kind_is_given_once_with_what_makes_its_state(raft_cluster: RaftCluster) -> None:
+async def test_a_kind_is_registered_once_and_needs_a_factory(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         [node] = cluster.nodes
         with pytest.raises(aioraft.ConfigError, match=r"make = .*it must return the state"):
@@ -183,7 +183,7 @@ def impossible() -> Any:
     ],
     ids=["raises", "no state", "a class", "durable"],
 )
-async def test_without_a_state_open_says_why(
+async def test_open_reports_why_the_factory_gave_no_usable_state(
     raft_cluster: RaftCluster, caplog: pytest.LogCaptureFixture, make: Callable[[], Any], why: str
 ) -> None:
     async with raft_cluster(1, Adder) as cluster:
@@ -210,7 +210,7 @@ async def test_groups_cannot_share_a_state(raft_cluster: RaftCluster, kind: Call
             await groups.open("two")
 
 
-async def test_nodes_with_a_state_go_on_without_one_that_has_none(raft_cluster: RaftCluster) -> None:
+async def test_a_group_continues_if_its_factory_fails_on_one_node(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         *others, third = cluster.nodes
         sums, lacking = groups_of(others, "sums", Kept), third.groups("sums", impossible)
@@ -272,7 +272,7 @@ async def test_without_a_majority_open_and_remove_end_with_their_deadline(raft_c
         assert await (await here.open("cellar")).state.say("hello") == 1
 
 
-async def test_a_removal_that_a_closed_node_had_not_applied_is_not_called_uncommitted(
+async def test_a_removal_has_an_unknown_outcome_if_its_node_closes_before_applying_it(
     raft_cluster: RaftCluster,
 ) -> None:
     async with raft_cluster(3, Lagging, config=dataclasses.replace(TEST_CONFIG, close_timeout=0)) as cluster:

@@ -47,7 +47,7 @@ async def test_locks_of_a_group_are_its_own_and_end_with_the_node(raft_cluster: 
             assert grant.token > 0
 
 
-async def test_a_node_that_starts_again_frees_its_locks(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
+async def test_a_restarted_node_frees_its_locks(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
     async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
         copies = await open_on_all(groups_of(cluster.nodes, "sums", Kept), "one")
         entered = asyncio.Event()

@@ -1,4 +1,4 @@
-"""Groups in processes that have no copy of them: clients, and nodes if `replicas` is given."""
+"""Using a group without a local copy: from a client, or from a node when `replicas` limits the number of copies."""
 
 from __future__ import annotations
 
@@ -58,14 +58,14 @@ async def hold(group: aioraft.Group[Any], entered: asyncio.Event) -> None:
 async def test_a_client_uses_groups_as_nodes_do(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         rooms, sums = groups_of(cluster.nodes, "rooms", Room), groups_of(cluster.nodes, "sums", Kept)
-        from_afar, sums_from_afar = client.groups("rooms", Room), client.groups("sums", Kept)
-        opened = await asyncio.gather(*(from_afar.open("lobby") for _ in range(5)))
+        client_groups, client_sums = client.groups("rooms", Room), client.groups("sums", Kept)
+        opened = await asyncio.gather(*(client_groups.open("lobby") for _ in range(5)))
         assert len(set(map(id, opened))) == 1  # all callers share one object, and thus one connection
         lobby = opened[0]
         assert sorted(await asyncio.gather(*(lobby.state.say("hello") for _ in range(50)))) == list(range(1, 51))
         assert await (await rooms[1].open("lobby")).state.say("welcome") == 51
         assert len(await lobby.state.read()) == 51
-        total = await sums_from_afar.open("total")
+        total = await client_sums.open("total")
         assert await total.propose(b"5") == 5
         assert await (await sums[0].open("total")).propose(b"2") == 7
         commits = total.commits(after=0)
@@ -145,7 +145,7 @@ async def test_a_command_of_a_client_does_not_wait_for_a_node_that_is_lost(raft_
 async def test_a_command_that_was_not_sent_when_the_node_ended_is_not_committed(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         first, second, _ = cluster.nodes
-        rooms, _ = groups_of([first, second], "rooms", Room)  # so the commands wait for the third node
+        rooms, _ = groups_of([first, second], "rooms", Room)  # commands wait until the third node calls `groups`
         lobbies = [await rooms.open("lobby"), await client.groups("rooms", Room).open("lobby")]
         waiting = [asyncio.create_task(lobby.state.say("hello", timeout=None)) for lobby in lobbies]
         for lobby in lobbies:
@@ -174,7 +174,7 @@ async def test_a_client_leaves_a_node_whose_copy_has_stopped(raft_cluster: RaftC
             assert await (await late.groups("sums", Kept).open("one")).propose(b"4") == 7
 
 
-async def test_a_client_cannot_use_a_kind_that_no_program_has(raft_cluster: RaftCluster) -> None:
+async def test_a_client_cannot_use_a_kind_that_no_node_has_registered(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         with pytest.raises(aioraft.RaftError, match=r"has not called groups\(\"rooms\""):
             await client.groups("rooms", Room).open("lobby")
@@ -202,13 +202,13 @@ async def test_closing_a_client_ends_its_groups(raft_cluster: RaftCluster) -> No
 # Copies on some nodes
 
 
-async def test_a_group_is_on_as_many_nodes_as_it_is_to_be_and_all_use_it(raft_cluster: RaftCluster) -> None:
+async def test_a_group_has_the_configured_number_of_copies_and_all_nodes_can_use_it(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(5, Adder) as cluster, cluster.connect() as client:
         carts = [node.groups("carts", Dict[int], replicas=3) for node in cluster.nodes]
         for name in NAMES:
             await (await carts[0].open(name)).state.put("bolt", int(name))
-        from_afar = client.groups("carts", Dict[int])
-        for open_one in [*(of_node.open for of_node in carts), from_afar.open]:
+        client_groups = client.groups("carts", Dict[int])
+        for open_one in [*(of_node.open for of_node in carts), client_groups.open]:
             opened = await asyncio.gather(*(open_one(name) for name in NAMES))
             assert await asyncio.gather(*(cart.state.get("bolt") for cart in opened)) == list(map(int, NAMES))
         where = [copies(carts, name) for name in NAMES]
@@ -216,7 +216,7 @@ async def test_a_group_is_on_as_many_nodes_as_it_is_to_be_and_all_use_it(raft_cl
         loads = [sum(number in nodes for nodes in where) for number in range(1, 6)]
         assert max(loads) - min(loads) <= 1, loads
         assert all(len(of_node) == len(NAMES) and set(of_node) == set(NAMES) for of_node in carts)
-        new = await from_afar.open("new")
+        new = await client_groups.open("new")
         await new.state.put("nut", 1)
         await until(lambda: all("new" in of_node for of_node in carts), "all nodes know the client's group")
         assert len(copies(carts, "new")) == 3
@@ -325,7 +325,7 @@ async def test_wrong_numbers_of_copies(raft_cluster: RaftCluster, replicas: Any)
             cluster.nodes[0].groups("carts", Dict[int], replicas=replicas)
 
 
-async def test_a_lease_in_a_group_elsewhere_is_no_longer_than_the_session(raft_cluster: RaftCluster) -> None:
+async def test_a_lease_in_a_remote_group_is_no_longer_than_the_session(raft_cluster: RaftCluster) -> None:
     """Otherwise the holder would keep working after its session has expired and another holder has the lock."""
     async with raft_cluster(1, Adder) as cluster, cluster.connect(session_ttl=7) as client:
         groups_of(cluster.nodes, "rooms", Room)
@@ -334,7 +334,7 @@ async def test_a_lease_in_a_group_elsewhere_is_no_longer_than_the_session(raft_c
             assert grant._claim.ttl == 7
 
 
-async def test_what_is_closed_is_not_kept(raft_cluster: RaftCluster) -> None:
+async def test_a_client_keeps_no_reference_to_a_closed_group(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster, cluster.connect() as client:
         groups_of(cluster.nodes, "rooms", Room)
         rooms = client.groups("rooms", Room)
@@ -348,7 +348,7 @@ async def test_what_is_closed_is_not_kept(raft_cluster: RaftCluster) -> None:
 
 
 @pytest.mark.parametrize("who", ["node", "client"])
-async def test_a_cancelled_aclose_closes_it_all_the_same(raft_cluster: RaftCluster, who: str) -> None:
+async def test_a_cancelled_aclose_still_closes_the_node_or_client(raft_cluster: RaftCluster, who: str) -> None:
     async with raft_cluster(2, Adder) as cluster, cluster.connect() as client:
         user: Any = client if who == "client" else cluster.nodes[0]
         groups = [node.groups("rooms", Room, replicas=1) for node in cluster.nodes]

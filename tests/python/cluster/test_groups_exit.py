@@ -14,8 +14,8 @@ from rooms import groups_of, open_on_all
 from waiting import until
 
 
-class Late(Adder):
-    """Applies slowly, so that entries remain when `node` has stopped. It then raises `SystemExit`."""
+class ExitsAfterStop(Adder):
+    """Applies slowly, so that entries remain when `node` has stopped. Applying one then raises `SystemExit`."""
 
     node: aioraft.Node[int] | None = None
 
@@ -27,12 +27,12 @@ class Late(Adder):
         return super().apply(entry)
 
 
-def test_the_node_closes_all_the_same() -> None:
+def test_the_node_closes_although_a_group_raises_system_exit() -> None:
     stack = contextlib.AsyncExitStack()
 
     async def begin() -> aioraft.Node[int]:
         cluster = await stack.enter_async_context(Cluster(3, Adder))
-        copies = await open_on_all(groups_of(cluster.nodes, "sums", Late), "one")
+        copies = await open_on_all(groups_of(cluster.nodes, "sums", ExitsAfterStop), "one")
         await copies[0].read_barrier()
         leaders = {copies[0].status().leader, cluster.nodes[0].status().leader}
         late = next(at for at, node in enumerate(cluster.nodes) if node.id not in leaders)

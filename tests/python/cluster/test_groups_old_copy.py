@@ -1,4 +1,4 @@
-"""Node.groups: the other nodes notice a data directory that lacks data of groups."""
+"""Node.groups: peers refuse a node whose data directory is an old copy that lacks a group's entries."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from waiting import until
 pytestmark = pytest.mark.asyncio
 
 
-def former(node: aioraft.Node[int], data_dir: pathlib.Path, members: dict[int, str]) -> aioraft.Node[int]:
-    """Return the same node with another directory."""
+def with_data_dir(node: aioraft.Node[int], data_dir: pathlib.Path, members: dict[int, str]) -> aioraft.Node[int]:
+    """Return a new node that has the id and cluster of `node`, and uses `data_dir`."""
     return aioraft.Node(
         id=node.id,
         members=members,
@@ -29,13 +29,13 @@ def former(node: aioraft.Node[int], data_dir: pathlib.Path, members: dict[int, s
     )
 
 
-async def refusal(node: aioraft.Node[int], by: int) -> None:
+async def wait_for_refusal(node: aioraft.Node[int], by: int) -> None:
     """Wait until node `by` refuses `node`, because the log of `node` is too short."""
     reason = "starts without what it had on its disk before (it had written batch "
     await until(lambda: reason in (node.members()[by].trouble or ""), "the refusal")
 
 
-async def test_a_copy_that_lacks_entries_of_a_group_is_refused(
+async def test_an_older_directory_that_lacks_entries_of_a_group_is_refused(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
     async with raft_cluster(3, Kept, config=STEADY, data_dir=tmp_path) as cluster:
@@ -52,8 +52,8 @@ async def test_a_copy_that_lacks_entries_of_a_group_is_refused(
         assert first.status().commit == index  # the first group's log alone would not show that the copy is old
 
         for _ in range(3):  # each start adds to the old copy's log, but it must still be refused
-            async with former(last, older, members) as copy:
-                await refusal(copy, first.id)
-        async with former(last, data_dir, members) as last:
+            async with with_data_dir(last, older, members) as copy:
+                await wait_for_refusal(copy, first.id)
+        async with with_data_dir(last, data_dir, members) as last:
             [group] = await open_on_all(groups_of([last], "sums", Kept), "one")
             assert await group.propose(b"1") == 3

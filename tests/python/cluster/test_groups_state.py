@@ -66,7 +66,7 @@ async def test_each_group_has_a_log_and_its_readers(raft_cluster: RaftCluster) -
         assert one[1].status().python_applied >= index
 
 
-async def test_a_transfer_of_leadership_concerns_one_group(raft_cluster: RaftCluster) -> None:
+async def test_a_transfer_of_leadership_affects_only_one_group(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         sums = groups_of(cluster.nodes, "sums", Kept)
         one, two = await open_on_all(sums, "one"), await open_on_all(sums, "two")
@@ -112,7 +112,7 @@ async def test_a_removed_group_does_not_return_while_the_log_is_replayed(
         assert 'has a replica of sums "removed"' not in caplog.text
 
 
-async def test_all_groups_come_back_from_the_disk(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
+async def test_all_groups_survive_restarts_of_the_cluster(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
     for start in range(3):
         async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
             await cluster.nodes[0].read_barrier()
@@ -145,7 +145,7 @@ async def test_a_copy_starts_from_its_last_snapshot(raft_cluster: RaftCluster, t
 async def test_a_node_that_was_away_catches_up_in_every_group(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
-    """It also catches up if the groups' logs, including the first group's, are compacted beyond its last entry."""
+    """The node catches up even if the groups' logs, including the first group's, are compacted past its last entry."""
     async with raft_cluster(3, Kept, data_dir=tmp_path, config=COMPACTING) as cluster:
         rooms, sums = groups_of(cluster.nodes, "rooms", Room), groups_of(cluster.nodes, "sums", Counting)
         for name in ("one", "two", "removed", "again"):
@@ -258,7 +258,7 @@ async def test_groups_go_on_without_a_node_that_closes(raft_cluster: RaftCluster
         assert await (await sums[1].open("another")).propose(b"1") == 1
 
 
-async def test_an_application_that_hangs_misses_nothing(raft_cluster: RaftCluster) -> None:
+async def test_a_group_applies_its_entries_after_a_pause_of_the_event_loop(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         here, there, _ = await open_on_all(groups_of(cluster.nodes, "sums", Kept), "one")
         with cluster.pause_loop(1):
@@ -273,7 +273,7 @@ async def test_a_new_member_gets_a_copy_of_every_group(raft_cluster: RaftCluster
         await (await rooms[0].open("lobby")).state.say("hello")
         copies = await open_on_all(sums, "one")
         for _ in range(5):
-            # A copy that falls behind gets a snapshot, and then no results. The sum below shows that each was applied.
+            # A copy that falls behind gets a snapshot, so its proposals have no results. The total is checked below.
             await copies[0].propose_many([b"1"] * 100, return_exceptions=True)
         await until(lambda: all(map(is_compacted, copies)), "no log has the first entries")
         fourth = await cluster.add()
@@ -300,8 +300,10 @@ async def test_a_new_member_gets_the_log_of_a_group_whose_leader_has_a_stopped_c
 
 
 @pytest.mark.parametrize("asked", ["the one that stays", "the one that leaves"])
-async def test_groups_go_on_without_removed_members_that_end_at_once(raft_cluster: RaftCluster, asked: str) -> None:
-    """Rule G2: from three nodes to two, and to one."""
+async def test_groups_stay_available_when_a_member_closes_right_after_its_removal(
+    raft_cluster: RaftCluster, asked: str
+) -> None:
+    """Rule G2: a member leaves all groups before its removal. The cluster shrinks from three nodes to two, then one."""
     async with raft_cluster(3, Adder) as cluster:
         sums = groups_of(cluster.nodes, "sums", Kept)
         names = [str(number) for number in range(6)]  # some are led by each node
@@ -320,6 +322,6 @@ async def test_groups_go_on_without_removed_members_that_end_at_once(raft_cluste
 
 
 def votes(group: aioraft.Group[Any]) -> set[int]:
-    """Return the voters of a group, as its own log has them."""
+    """Return the voters of a group, according to the group's own log."""
     status = group.status()
     return {peer.id for peer in status.peers if peer.votes} | {status.id}

@@ -48,7 +48,7 @@ async def test_of_all_calls_with_one_key_one_is_applied() -> None:
 
 
 @pytest.mark.asyncio
-async def test_whoever_is_told_that_it_is_applied_finds_it_applied() -> None:
+async def test_a_repeated_key_raises_only_after_the_first_command_is_applied() -> None:
     class Slow(Adder):
         def apply(self, entry: aioraft.Entry) -> int:
             time.sleep(0.02)
@@ -79,7 +79,7 @@ async def test_a_command_that_apply_refused_has_used_its_key() -> None:
 
 
 @pytest.mark.asyncio
-async def test_keys_outlive_the_process_and_the_log(tmp_path: pathlib.Path) -> None:
+async def test_keys_survive_a_crash_and_log_compaction(tmp_path: pathlib.Path) -> None:
     config = dataclasses.replace(TEST_CONFIG, snapshot_trail=0)
     async with Cluster(1, Kept, data_dir=tmp_path, config=config) as cluster:
         await cluster.nodes[0].propose(b"1", key="order 17")
@@ -92,7 +92,7 @@ async def test_keys_outlive_the_process_and_the_log(tmp_path: pathlib.Path) -> N
 
 
 @pytest.mark.asyncio
-async def test_a_request_that_is_repeated_is_one_order() -> None:
+async def test_a_repeated_http_request_creates_one_order() -> None:
     """The program in docs/consistency.md."""
     (program,) = blocks("docs/consistency.md", "python")
     names: dict[str, Any] = {}

@@ -14,7 +14,7 @@ from stub_core import StubCore, settle
 pytestmark = pytest.mark.asyncio
 
 
-async def test_leadership_is_latched() -> None:
+async def test_only_the_newest_leadership_is_yielded() -> None:
     core = StubCore()
     changes = aioraft.LeadershipChanges(core.as_core())
     assert await anext(changes) == aioraft.Leadership(0, None)
@@ -40,7 +40,7 @@ async def test_iterations_end_with_the_node() -> None:
         await anext(aioraft.Leading(core.as_core()))
 
 
-async def test_a_body_runs_once_a_term_and_ends_with_it() -> None:
+async def test_a_body_runs_once_per_term_and_ends_with_the_term() -> None:
     core = StubCore()
     events: list[str] = []
 
@@ -88,7 +88,7 @@ async def test_a_cancellation_from_elsewhere_passes_through() -> None:
         await task
 
     entered.clear()
-    task = asyncio.create_task(body())  # the term ends and the task is cancelled at once: the cancellation wins
+    task = asyncio.create_task(body())  # the term ends as the task is cancelled: the cancellation wins
     await entered.wait()
     await settle()
     core.lead(2, 2, leading=False)
@@ -115,7 +115,7 @@ async def test_what_the_body_raises_passes_through() -> None:
     assert task.cancelling() == 0
 
 
-async def test_a_body_that_ends_first_is_left_alone() -> None:
+async def test_a_task_is_not_cancelled_if_the_term_ends_after_the_body() -> None:
     core = StubCore()
     core.lead(1, 1, leading=True)
     async with await anext(aioraft.Leading(core.as_core())) as term:
@@ -140,7 +140,7 @@ async def test_a_term_that_has_ended_before_its_body_begins() -> None:
     assert not reached
 
 
-async def test_a_timeout_inside_a_term_is_a_timeout() -> None:
+async def test_a_timeout_inside_a_term_raises_timeout_error() -> None:
     core = StubCore()
     core.lead(1, 1, leading=True)
     async with await anext(aioraft.Leading(core.as_core())):

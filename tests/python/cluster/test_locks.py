@@ -38,11 +38,11 @@ async def assert_free(node: aioraft.Node[int]) -> None:
 
 
 def in_line(*nodes: aioraft.Node[int]) -> int:
-    """How many claims these nodes have."""
+    """Return the number of claims of these nodes: locks that they hold or wait for."""
     return sum(0 if node._held is None else len(node._held._claims) for node in nodes)
 
 
-async def test_one_holds_it_at_a_time_and_tokens_grow(raft_cluster: RaftCluster) -> None:
+async def test_a_lock_has_one_holder_at_a_time_and_tokens_grow(raft_cluster: RaftCluster) -> None:
     async def work(node: aioraft.Node[int]) -> None:
         for _ in range(20):
             async with node.lock("one") as grant:
@@ -59,7 +59,7 @@ async def test_one_holds_it_at_a_time_and_tokens_grow(raft_cluster: RaftCluster)
             assert second.token > first.token > place.tokens[-1]
 
 
-async def test_who_gets_it_sees_what_the_one_before_has_written(raft_cluster: RaftCluster) -> None:
+async def test_a_holder_sees_the_writes_of_the_previous_holder(raft_cluster: RaftCluster) -> None:
     async def work(node: aioraft.Node[int]) -> None:
         machine = node.state_machine
         assert isinstance(machine, Adder)
@@ -72,7 +72,7 @@ async def test_who_gets_it_sees_what_the_one_before_has_written(raft_cluster: Ra
         await asyncio.gather(*map(work, cluster.nodes))
 
 
-async def test_a_thousand_are_served_in_the_order_in_which_they_came(raft_cluster: RaftCluster) -> None:
+async def test_a_thousand_waiters_get_the_lock_in_order_of_arrival(raft_cluster: RaftCluster) -> None:
     async def work(node: aioraft.Node[int]) -> None:
         async with node.lock("one") as grant:
             with place.taken(grant):
@@ -91,7 +91,7 @@ async def test_a_thousand_are_served_in_the_order_in_which_they_came(raft_cluste
         assert served == came
 
 
-async def test_a_lock_that_is_not_had_in_time_is_a_timeout_and_leaves_nothing(raft_cluster: RaftCluster) -> None:
+async def test_an_acquire_that_times_out_leaves_no_claim(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = cluster.nodes
         async with one.lock("one", ttl=LONG_S):
@@ -101,11 +101,11 @@ async def test_a_lock_that_is_not_had_in_time_is_a_timeout_and_leaves_nothing(ra
                         pytest.fail("two hold it")
                 assert isinstance(raised.value, TimeoutError)
             assert in_line(other) == 0
-        async with other.lock("one", ttl=LONG_S, timeout=0):  # the lock is free, so no time is needed to wait
+        async with other.lock("one", ttl=LONG_S, timeout=0):  # a free lock is granted even with a timeout of 0
             pass
 
 
-async def test_without_a_majority_nothing_is_had(raft_cluster: RaftCluster) -> None:
+async def test_without_a_majority_no_lock_is_granted(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         await cluster.leader()
         cluster.isolate(1)
@@ -119,11 +119,12 @@ async def test_without_a_majority_nothing_is_had(raft_cluster: RaftCluster) -> N
 
 
 @pytest.mark.parametrize("is_taken", [False, True])
-async def test_a_cancelled_acquire_leaves_nothing(raft_cluster: RaftCluster, is_taken: bool) -> None:
+async def test_a_cancelled_acquire_leaves_no_claim(raft_cluster: RaftCluster, is_taken: bool) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = cluster.nodes
         await assert_free(one)
-        for turns in (0, *(2**power for power in range(12))):  # cancel from before the request until after the grant
+        # The moment of the cancellation ranges from before the request to after the grant.
+        for turns in (0, *(2**power for power in range(12))):
             async with beside(*[hold(other, place := Place())] if is_taken else []):
                 if is_taken:
                     await place.arrivals.get()
@@ -135,7 +136,7 @@ async def test_a_cancelled_acquire_leaves_nothing(raft_cluster: RaftCluster, is_
             await assert_free(other)
 
 
-async def test_a_cancelled_release_is_a_release(raft_cluster: RaftCluster) -> None:
+async def test_a_cancelled_release_still_frees_the_lock(raft_cluster: RaftCluster) -> None:
     async def use() -> None:
         async with one.lock("one", ttl=LONG_S):
             used.set()
@@ -163,7 +164,7 @@ async def test_what_the_body_raises_passes_through(raft_cluster: RaftCluster) ->
         await assert_free(node)
 
 
-async def test_nothing_goes_on_once_nothing_is_held(raft_cluster: RaftCluster) -> None:
+async def test_lease_checks_stop_once_no_lock_is_held(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         async with node.lock("one"), node.lock("another"):
@@ -174,7 +175,7 @@ async def test_nothing_goes_on_once_nothing_is_held(raft_cluster: RaftCluster) -
 
 
 @pytest.mark.parametrize("comes", ["before", "after"])
-async def test_a_result_that_comes_with_the_loss_does_not_save_the_body(comes: str) -> None:
+async def test_a_body_is_cancelled_even_if_a_result_arrives_with_the_loss(comes: str) -> None:
     """In Python 3.11, `asyncio.wait_for` returns a result that arrives with a cancellation, and drops the latter."""
     loop = asyncio.get_running_loop()
     begun = loop.create_future()
@@ -205,7 +206,7 @@ async def test_a_result_that_comes_with_the_loss_does_not_save_the_body(comes: s
     assert await working
 
 
-async def test_what_a_cancelled_body_waits_for_can_clean_up() -> None:
+async def test_a_coroutine_that_a_cancelled_body_awaits_can_clean_up() -> None:
     begun, has_cleaned_up = asyncio.Event(), False
 
     async def use_something() -> None:
@@ -236,7 +237,7 @@ async def test_what_a_cancelled_body_waits_for_can_clean_up() -> None:
 # Nodes that close or crash
 
 
-async def test_a_node_that_closes_hands_on_what_it_holds(raft_cluster: RaftCluster) -> None:
+async def test_a_closing_node_releases_its_locks(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = cluster.nodes
         place = Place()
@@ -262,7 +263,7 @@ async def test_a_body_that_closes_its_node_is_cancelled_there(raft_cluster: Raft
         assert node.status().role == "closed"
 
 
-async def test_a_task_that_closes_its_node_under_a_lock_is_told_so(raft_cluster: RaftCluster) -> None:
+async def test_closing_the_node_under_a_lock_raises_lock_lost_error(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = cluster.nodes
         lock = one.lock("one", ttl=LONG_S)
@@ -298,7 +299,7 @@ async def test_a_cancellation_names_the_lock_that_is_lost(raft_cluster: RaftClus
         await closing
 
 
-async def test_a_node_that_starts_again_frees_what_it_held(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
+async def test_a_restarted_node_frees_its_old_locks(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
     async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
         place = Place()
         holding = asyncio.create_task(hold(cluster.nodes[0], place))
@@ -312,7 +313,7 @@ async def test_a_node_that_starts_again_frees_what_it_held(raft_cluster: RaftClu
                 await asyncio.wait_for(place.arrivals.get(), DEADLINE)
 
 
-async def test_a_node_frees_nothing_for_a_former_start_in_its_own_process(
+async def test_a_restart_frees_no_lock_that_the_same_process_may_still_use(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with raft_cluster(1, Adder, data_dir=tmp_path) as cluster:
@@ -330,7 +331,7 @@ async def test_a_node_frees_nothing_for_a_former_start_in_its_own_process(
 # Semaphores
 
 
-async def test_a_semaphore_has_so_many_holders(raft_cluster: RaftCluster) -> None:
+async def test_a_semaphore_has_as_many_holders_as_permits(raft_cluster: RaftCluster) -> None:
     async def work(node: aioraft.Node[int]) -> None:
         for _ in range(10):
             async with node.semaphore("some", 3) as grant:
@@ -347,7 +348,7 @@ async def test_a_semaphore_has_so_many_holders(raft_cluster: RaftCluster) -> Non
             assert one is not other
 
 
-async def test_what_is_wrong_is_said_at_once(raft_cluster: RaftCluster) -> None:
+async def test_invalid_arguments_are_refused_at_once(raft_cluster: RaftCluster) -> None:
     wrong: dict[str, tuple[Any, ...]] = {
         "name = ''": ("",),
         "name = 7": (7,),
@@ -368,7 +369,7 @@ async def test_what_is_wrong_is_said_at_once(raft_cluster: RaftCluster) -> None:
             pass
 
 
-async def test_a_lock_as_factories_make_them(raft_cluster: RaftCluster) -> None:
+async def test_a_distributed_lock_is_exclusive_and_reusable(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = (DistributedLock("one", node, timeout=0, lifetime=LONG_S) for node in cluster.nodes)
         for _ in range(2):  # the same object can be entered again
@@ -401,7 +402,7 @@ async def test_a_lock_is_handed_on_within_50_ms(raft_cluster: RaftCluster) -> No
 # Listing the holders
 
 
-async def test_a_lock_says_who_holds_it_and_why(raft_cluster: RaftCluster) -> None:
+async def test_listings_and_timeouts_name_the_holder_and_its_note(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = cluster.nodes
         await one.propose(b"1")  # replicated time begins with the first entry

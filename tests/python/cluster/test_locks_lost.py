@@ -27,7 +27,7 @@ pytestmark = pytest.mark.asyncio
 TTL_S = 0.5
 
 
-async def test_whoever_is_cut_off_is_cancelled_before_another_one_gets_it(raft_cluster: RaftCluster) -> None:
+async def test_an_isolated_holder_is_cancelled_before_the_lock_is_granted_again(raft_cluster: RaftCluster) -> None:
     async def hold_again_and_again(node: aioraft.Node[int]) -> None:
         while True:
             with contextlib.suppress(aioraft.LockLostError):
@@ -70,7 +70,7 @@ async def test_a_node_keeps_its_lock_however_much_it_has_to_apply(raft_cluster: 
             assert not grant.lost
 
 
-async def test_an_application_that_hears_nothing_loses_its_lock(raft_cluster: RaftCluster) -> None:
+async def test_a_node_whose_event_loop_is_paused_loses_its_lock(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = cluster.nodes
         with pytest.raises(aioraft.LockLostError):
@@ -95,7 +95,7 @@ async def test_a_body_that_cannot_be_cancelled_is_logged(
             await stack.aclose()
 
 
-async def test_without_a_majority_a_lock_says_so(raft_cluster: RaftCluster) -> None:
+async def test_without_a_majority_the_timeout_says_that_the_cluster_has_not_answered(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=dataclasses.replace(TEST_CONFIG, propose_timeout=TTL_S)) as cluster:
         await cluster.leader()
         one = cluster.nodes[0]
@@ -105,7 +105,7 @@ async def test_without_a_majority_a_lock_says_so(raft_cluster: RaftCluster) -> N
                 pass
 
 
-async def test_who_stood_still_with_its_clock_is_told_by_the_cluster(
+async def test_a_holder_whose_clock_has_stopped_learns_of_the_loss_from_the_cluster(
     raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with raft_cluster(3, Adder) as cluster:
@@ -121,7 +121,7 @@ async def test_who_stood_still_with_its_clock_is_told_by_the_cluster(
             assert second.token > first.token
 
 
-async def test_a_body_that_blocks_the_loop_hears_of_it_at_its_end(raft_cluster: RaftCluster) -> None:
+async def test_a_body_that_blocks_the_loop_gets_lock_lost_error_at_its_end(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         with pytest.raises(aioraft.LockLostError, match="'one' was lost before the body"):
@@ -143,7 +143,7 @@ async def test_the_loss_of_a_distributed_lock_is_a_timeout_too(raft_cluster: Raf
         assert isinstance(raised.value, aioraft.LockLostError)
 
 
-async def test_who_lapses_while_it_waits_stands_in_line_again(raft_cluster: RaftCluster) -> None:
+async def test_a_waiter_whose_claim_expires_queues_again(raft_cluster: RaftCluster) -> None:
     async def wait() -> int:
         async with other.lock("one", ttl=TTL_S, timeout=DEADLINE) as grant:
             return grant._claim.number
@@ -158,7 +158,7 @@ async def test_who_lapses_while_it_waits_stands_in_line_again(raft_cluster: Raft
         assert await waiting > 1
 
 
-async def test_who_waits_keeps_its_place_while_no_majority_answers(raft_cluster: RaftCluster) -> None:
+async def test_a_waiter_keeps_its_place_while_no_majority_answers(raft_cluster: RaftCluster) -> None:
     async def wait() -> int:
         async with other.lock("one", ttl=TTL_S) as grant:
             return grant._claim.number
@@ -208,7 +208,7 @@ async def test_a_loss_is_raised_from_the_cancellation(raft_cluster: RaftCluster)
         assert isinstance(raised.value.__cause__, asyncio.CancelledError)
 
 
-async def test_of_two_locks_that_are_lost_the_outer_one_says_so(raft_cluster: RaftCluster) -> None:
+async def test_of_two_nested_lost_locks_the_outer_one_raises_the_error(raft_cluster: RaftCluster) -> None:
     async with lost_inside(raft_cluster) as (node, lose):
         with pytest.raises(aioraft.LockLostError, match="'outer'"):
             async with node.lock("outer"):
@@ -219,7 +219,7 @@ async def test_of_two_locks_that_are_lost_the_outer_one_says_so(raft_cluster: Ra
                 raise inner.value
 
 
-async def test_a_timeout_is_a_timeout_inside_and_outside(raft_cluster: RaftCluster) -> None:
+async def test_a_timeout_inside_or_around_a_lock_is_no_loss(raft_cluster: RaftCluster) -> None:
     async with lost_inside(raft_cluster) as (node, _):
         with pytest.raises(TimeoutError) as raised:
             async with asyncio.timeout(0.2), node.lock("one", ttl=1000) as grant:
@@ -246,7 +246,7 @@ async def test_a_cancellation_from_elsewhere_is_no_loss(raft_cluster: RaftCluste
         assert type(await outcome(working)) is asyncio.CancelledError
 
 
-async def test_what_a_lost_body_raises_by_itself_comes_first(raft_cluster: RaftCluster) -> None:
+async def test_an_exception_of_the_body_takes_precedence_over_the_loss(raft_cluster: RaftCluster) -> None:
     async with lost_inside(raft_cluster) as (node, lose):
         with pytest.raises(KeyError):
             async with node.lock("one"):
@@ -257,7 +257,7 @@ async def test_what_a_lost_body_raises_by_itself_comes_first(raft_cluster: RaftC
                     raise KeyError
 
 
-async def test_a_body_that_goes_on_when_it_is_cancelled_hears_of_the_loss(raft_cluster: RaftCluster) -> None:
+async def test_a_body_that_suppresses_its_cancellation_still_gets_lock_lost_error(raft_cluster: RaftCluster) -> None:
     async with lost_inside(raft_cluster) as (node, lose):
         with pytest.raises(aioraft.LockLostError):
             async with node.lock("one"):

@@ -46,7 +46,7 @@ class Broken(Adder):
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_stops_by_itself_says_so(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_fatal_error_is_logged_once_with_its_cause(caplog: pytest.LogCaptureFixture) -> None:
     async with Cluster(1, Broken) as cluster:
         with pytest.raises(aioraft.FatalError):
             await cluster.nodes[0].propose(b"1")
@@ -115,7 +115,7 @@ def test_every_logger_is_documented() -> None:
     assert says(ROOT / "python", "*.py", r'getLogger\("aioraft\.locks"\)')
 
 
-def test_what_the_document_has_people_look_for_is_said_somewhere() -> None:
+def test_log_messages_that_the_document_quotes_exist_in_the_source() -> None:
     section = (
         (ROOT / "docs" / "logging.md").read_text().partition("## What happened last night\n")[2].partition("\n## ")[0]
     )

@@ -48,7 +48,7 @@ class Load:
         self.removed = 0
         """Calls that ended with `RemovedError`, and may or may not have been applied."""
         self._cluster = cluster
-        self._ends = False
+        self._is_stopping = False
         self._clients: dict[int, list[asyncio.Task[None]]] = {}
 
     async def more(self) -> None:
@@ -60,11 +60,11 @@ class Load:
         await until(lambda: self.acknowledged >= goal, f"{MANY} more answers")
 
     async def stop(self) -> None:
-        self._ends = True
+        self._is_stopping = True
         await asyncio.gather(*(client for clients in self._clients.values() for client in clients))
 
     async def _work(self, node: aioraft.Node[int]) -> None:
-        while not self._ends:
+        while not self._is_stopping:
             try:
                 await node.propose(b"1", timeout=DEADLINE)
             except aioraft.RemovedError as error:
@@ -100,7 +100,7 @@ def votes(node: aioraft.Node[int]) -> dict[int, bool]:
     return {number: member.votes for number, member in node.members().items()}
 
 
-async def everybody_knows(cluster: Cluster[int], expected: dict[int, bool]) -> None:
+async def wait_for_membership(cluster: Cluster[int], expected: dict[int, bool]) -> None:
     """Wait until each expected member has the membership `expected`, which maps ids to whether they vote."""
 
     def know() -> bool:
@@ -140,7 +140,7 @@ async def assert_removed(node: aioraft.Node[int]) -> None:
 
 
 @pytest.mark.parametrize("asked", ["leader", "follower"])
-async def test_nodes_come_and_go_under_load_and_no_command_is_lost_or_doubled(
+async def test_membership_changes_under_load_neither_lose_nor_duplicate_commands(
     raft_cluster: RaftCluster, asked: str
 ) -> None:
     async with raft_cluster(3, Adder) as cluster:
@@ -158,20 +158,20 @@ async def test_nodes_come_and_go_under_load_and_no_command_is_lost_or_doubled(
             assert votes(node) == {1: True, 2: True, 3: True, 4: True}
             await load.more()
             await node.demote(4)
-            await everybody_knows(cluster, {1: True, 2: True, 3: True, 4: False})
+            await wait_for_membership(cluster, {1: True, 2: True, 3: True, 4: False})
             assert cluster.nodes[3].status().role == "learner"
             await load.more()
             await node.promote(4)
             await load.more()
             assert 4 not in (await node.remove(4)).members
             await assert_removed(cluster.nodes[3])
-        await everybody_knows(cluster, {1: True, 2: True, 3: True})
+        await wait_for_membership(cluster, {1: True, 2: True, 3: True})
 
 
 @pytest.mark.parametrize("count", [2, 3])
 @pytest.mark.parametrize("asked", ["itself", "another"])
 @pytest.mark.parametrize("removed", ["leader", "follower"])
-async def test_a_node_is_removed_whoever_leads_and_whoever_is_asked(
+async def test_a_leader_or_follower_can_be_removed_through_itself_or_another_node(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path, removed: str, asked: str, count: int
 ) -> None:
     async with raft_cluster(count, Adder, data_dir=tmp_path) as cluster:
@@ -200,7 +200,7 @@ async def test_a_cluster_grows_from_three_to_five_and_shrinks_to_one(raft_cluste
             change = await leader.change_members([Promote(4), Promote(5)])
             assert change.ids == (4, 5)
             await load.more()
-            await everybody_knows(cluster, dict.fromkeys(range(1, 6), True))
+            await wait_for_membership(cluster, dict.fromkeys(range(1, 6), True))
             for number in (1, 2, 3, 4):
                 await cluster.nodes[number % 5].remove(number)
                 await load.more()
@@ -209,7 +209,9 @@ async def test_a_cluster_grows_from_three_to_five_and_shrinks_to_one(raft_cluste
         assert cluster.nodes[4].status().role == "leader"
 
 
-async def test_what_is_said_of_members_is_known_to_all(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
+async def test_metadata_and_addresses_of_members_reach_all_nodes(
+    raft_cluster: RaftCluster, tmp_path: pathlib.Path
+) -> None:
     async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
         leader = await cluster.leader()
         fourth = await cluster.add()
@@ -233,7 +235,7 @@ async def test_what_is_said_of_members_is_known_to_all(raft_cluster: RaftCluster
         await until(lambda: leader.members()[4].address == fourth.address, "it says itself where it is")
 
 
-async def test_several_that_change_members_at_once_do_so_one_after_the_other(raft_cluster: RaftCluster) -> None:
+async def test_concurrent_changes_are_applied_one_after_the_other(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         added = [await cluster.add() for _ in range(3)]
@@ -244,14 +246,14 @@ async def test_several_that_change_members_at_once_do_so_one_after_the_other(raf
             added[1].update_member(5, metadata={"zone": "b"}),
         )
         assert len({change.index for change in changes}) == len(changes)
-        await everybody_knows(cluster, dict.fromkeys(range(1, 7), True))
+        await wait_for_membership(cluster, dict.fromkeys(range(1, 7), True))
         assert await leader.propose(b"5") == 5
 
 
 # Changes that are refused
 
 
-async def test_what_cannot_be_is_said_and_changes_nothing(raft_cluster: RaftCluster) -> None:
+async def test_impossible_changes_are_refused_and_have_no_effect(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(2, Adder) as cluster:
         leader = await cluster.leader()
         (other,) = await others(cluster, leader)
@@ -270,7 +272,7 @@ async def test_what_cannot_be_is_said_and_changes_nothing(raft_cluster: RaftClus
             await refused
 
 
-async def test_mistakes_are_said_before_anything_is_asked(raft_cluster: RaftCluster) -> None:
+async def test_invalid_arguments_are_refused_before_anything_is_sent(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         node = await cluster.leader()
         wrong: Any
@@ -285,7 +287,7 @@ async def test_mistakes_are_said_before_anything_is_asked(raft_cluster: RaftClus
                 await node.update_member(1, metadata=wrong)
         with pytest.raises(aioraft.ConfigError, match="metadata has 4099 bytes"):
             await node.add_learner(2, "a:1", metadata={"key": "x" * 4096})
-        with pytest.raises(aioraft.ConfigError, match="nothing is to change about node 1"):
+        with pytest.raises(aioraft.ConfigError, match="no change is given for node 1"):
             await node.update_member(1)
         wrong = [("promote", 1)]
         with pytest.raises(aioraft.ConfigError, match="not a change of the members"):
@@ -300,7 +302,7 @@ async def test_mistakes_are_said_before_anything_is_asked(raft_cluster: RaftClus
 async def test_members_are_not_changed_from_inside_apply(raft_cluster: RaftCluster) -> None:
     ends: list[BaseException] = []
 
-    class Meddler(Adder):
+    class RemovesInApply(Adder):
         def apply(self, entry: aioraft.Entry) -> int:
             call = cluster.nodes[0].remove(2)
             try:
@@ -309,12 +311,12 @@ async def test_members_are_not_changed_from_inside_apply(raft_cluster: RaftClust
                 ends.append(error)
             return super().apply(entry)
 
-    async with raft_cluster(1, Meddler) as cluster:
+    async with raft_cluster(1, RemovesInApply) as cluster:
         assert await (await cluster.leader()).propose(b"5") == 5
     assert len(ends) == 1
 
 
-async def test_without_a_majority_members_do_not_change_and_the_error_says_whom_it_takes(
+async def test_without_a_majority_members_do_not_change_and_the_error_says_why(
     raft_cluster: RaftCluster,
 ) -> None:
     async with raft_cluster(3, Adder) as cluster:
@@ -356,7 +358,7 @@ async def test_a_learner_that_does_not_run_or_cannot_be_reached_is_not_promoted(
 # Repeated requests
 
 
-async def test_asked_again_nothing_is_done_again(raft_cluster: RaftCluster) -> None:
+async def test_repeating_a_change_has_no_effect(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         other = (await others(cluster, leader))[0]
@@ -384,8 +386,8 @@ async def test_asked_again_nothing_is_done_again(raft_cluster: RaftCluster) -> N
 async def test_a_lost_answer_and_a_retry_never_add_or_remove_twice(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
-    chance = make_random()
-    async with raft_cluster(3, Adder, data_dir=tmp_path, seed=chance.getrandbits(32)) as cluster:
+    rng = make_random()
+    async with raft_cluster(3, Adder, data_dir=tmp_path, seed=rng.getrandbits(32)) as cluster:
         await cluster.leader()
         for round_ in range(6):
             new = await cluster.add()
@@ -395,7 +397,7 @@ async def test_a_lost_answer_and_a_retry_never_add_or_remove_twice(
                 leader = await cluster.leader()
                 caller = (await others(cluster, leader, new))[0]
                 call = asyncio.create_task(caller.change_members([change], timeout=DEADLINE))
-                await asyncio.wait([call], timeout=chance.uniform(0, 0.02))
+                await asyncio.wait([call], timeout=rng.uniform(0, 0.02))
                 if round_ % 2:
                     await cluster.crash(leader.id)
                 else:
@@ -405,7 +407,7 @@ async def test_a_lost_answer_and_a_retry_never_add_or_remove_twice(
                 assert (await caller.change_members([change], timeout=DEADLINE)).ids == (new.id,)
                 if round_ % 2:
                     await cluster.restart(leader.id)
-            await assert_removed(cluster.nodes[new.id - 1])  # it may have led, and crashed
+            await assert_removed(cluster.nodes[new.id - 1])  # not `new`: a restart may have replaced that object
             await cluster.wait_agreement(timeout=DEADLINE)
             for node in running(cluster):
                 assert node.status().incarnation == round_ + 1, "removed once"
@@ -426,11 +428,11 @@ async def test_cancelling_stops_the_waiting_and_not_the_change(raft_cluster: Raf
 # Joint changes and crashes
 
 
-async def test_a_joint_change_comes_to_its_end_though_its_leader_crashes(
+async def test_a_joint_change_completes_although_the_leader_crashes(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
-    chance = make_random()
-    async with raft_cluster(3, Adder, data_dir=tmp_path, seed=chance.getrandbits(32)) as cluster:
+    rng = make_random()
+    async with raft_cluster(3, Adder, data_dir=tmp_path, seed=rng.getrandbits(32)) as cluster:
         await cluster.leader()
         for _ in range(2):
             await (await cluster.add()).ready(timeout=DEADLINE)
@@ -443,17 +445,17 @@ async def test_a_joint_change_comes_to_its_end_though_its_leader_crashes(
             leader = await cluster.leader()
             caller = (await others(cluster, leader))[0]
             call = asyncio.create_task(caller.change_members(change, timeout=DEADLINE))
-            await asyncio.wait([call], timeout=chance.uniform(0, 0.03))
+            await asyncio.wait([call], timeout=rng.uniform(0, 0.03))
             await cluster.crash(leader.id)
             assert (await call).ids == (4, 5)
             await cluster.restart(leader.id)
             is_voter = round_ % 2 == 0
-            await everybody_knows(cluster, {1: True, 2: True, 3: True, 4: is_voter, 5: is_voter})
+            await wait_for_membership(cluster, {1: True, 2: True, 3: True, 4: is_voter, 5: is_voter})
         await cluster.wait_agreement(timeout=DEADLINE)
 
 
 @pytest.mark.parametrize("old", ["leader", "follower", "crashed"])
-async def test_a_node_votes_in_the_place_of_another(
+async def test_replace_makes_the_new_node_a_voter_and_removes_the_old_one(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path, old: str
 ) -> None:
     async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
@@ -482,7 +484,7 @@ async def test_a_node_votes_in_the_place_of_another(
         assert await fourth.propose(b"2") == 7
 
 
-async def test_a_node_has_itself_replaced(raft_cluster: RaftCluster) -> None:
+async def test_a_leader_can_request_its_own_replacement(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         fourth = await cluster.add()
@@ -503,9 +505,11 @@ async def test_the_only_voter_is_replaced(raft_cluster: RaftCluster) -> None:
         assert await second.propose(b"3", timeout=DEADLINE) == 5
 
 
-async def test_a_replacement_goes_on_where_it_was(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
-    chance = make_random()
-    async with raft_cluster(3, Adder, data_dir=tmp_path, seed=chance.getrandbits(32)) as cluster:
+async def test_calling_replace_again_completes_a_replacement_whose_caller_crashed(
+    raft_cluster: RaftCluster, tmp_path: pathlib.Path
+) -> None:
+    rng = make_random()
+    async with raft_cluster(3, Adder, data_dir=tmp_path, seed=rng.getrandbits(32)) as cluster:
         await cluster.leader()
         old = 1
         for new in range(4, 10):
@@ -513,7 +517,7 @@ async def test_a_replacement_goes_on_where_it_was(raft_cluster: RaftCluster, tmp
             address = cluster.nodes[new - 1].address
             caller, other = (node for node in await others(cluster) if node.id not in (old, new))
             call = asyncio.create_task(caller.replace(old, new, address, timeout=DEADLINE))
-            await asyncio.wait([call], timeout=chance.uniform(0, 0.06))
+            await asyncio.wait([call], timeout=rng.uniform(0, 0.06))
             await cluster.crash(caller.id)
             with contextlib.suppress(aioraft.FatalError):
                 await call
@@ -527,13 +531,13 @@ async def test_a_replacement_goes_on_where_it_was(raft_cluster: RaftCluster, tmp
             if not new % 2:
                 await restarted
             await assert_removed(cluster.nodes[old - 1])
-            await everybody_knows(cluster, dict.fromkeys({caller.id, other.id, new}, True))
+            await wait_for_membership(cluster, dict.fromkeys({caller.id, other.id, new}, True))
             assert {node.status().incarnation for node in running(cluster)} == {new - 3}
             old = caller.id
         await cluster.wait_agreement(timeout=DEADLINE)
 
 
-async def test_a_replacement_that_gets_stuck_says_how_far_it_is(raft_cluster: RaftCluster) -> None:
+async def test_a_replacement_that_times_out_reports_its_progress(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         leader = await cluster.leader()
         other = (await others(cluster, leader))[0]
@@ -580,9 +584,10 @@ async def test_m1_a_wiped_disk_is_refused_and_comes_back_under_a_new_id(
         assert await fresh.propose(b"2") == 7
 
 
-async def test_members_only_bootstrap_after_that_the_log_knows_better(
+async def test_a_restarted_node_takes_the_membership_from_its_log_not_from_members(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
+    """The argument `members` only forms the cluster. A restarted node takes the membership from its log."""
     async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
         leader = await cluster.leader()
         await (await cluster.add()).ready(timeout=DEADLINE)
@@ -607,10 +612,10 @@ async def test_members_only_bootstrap_after_that_the_log_knows_better(
                     await node.ready(timeout=DEADLINE)
                     assert set(node.members()) == kept
             await cluster.restart(number)
-        await everybody_knows(cluster, dict.fromkeys(kept, True))
+        await wait_for_membership(cluster, dict.fromkeys(kept, True))
 
 
-async def test_a_node_that_nobody_has_added_waits_and_founds_nothing(
+async def test_a_node_that_was_not_added_waits_and_does_not_form_a_cluster(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
     async with raft_cluster(2, Adder, data_dir=tmp_path) as cluster:
@@ -635,7 +640,8 @@ async def test_a_node_that_nobody_has_added_waits_and_founds_nothing(
             assert await node.propose(b"5") == 5
 
 
-async def test_what_would_end_the_quorum_is_refused_with_the_arithmetic(raft_cluster: RaftCluster) -> None:
+async def test_a_change_that_would_lose_the_quorum_is_refused_with_the_voter_counts(raft_cluster: RaftCluster) -> None:
+    """The error says how many voters are reachable now, and how many would be after the change."""
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         other, lost = (node for node in cluster.nodes if node is not leader)

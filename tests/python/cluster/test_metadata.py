@@ -17,18 +17,18 @@ from waiting import until
 @pytest.mark.parametrize(
     ("metadata", "says"),
     [
-        ({"zone": 1}, "it must map texts to texts"),
-        ("zone", "it must map texts to texts"),
-        ({"zone": "\udc80"}, "it must map texts to texts in UTF-8"),
+        ({"zone": 1}, "it must map str to str"),
+        ("zone", "it must map str to str"),
+        ({"zone": "\udc80"}, "it must map str to str in UTF-8"),
         ({"zone": "é" * 2047}, "metadata has 4098 bytes"),
     ],
 )
-def test_what_is_no_metadata_is_refused_at_once(metadata: object, says: str) -> None:
+def test_invalid_metadata_is_refused_at_once(metadata: object, says: str) -> None:
     with pytest.raises(aioraft.ConfigError, match=says):
         node(metadata=metadata)
 
 
-def test_a_name_is_given_as_such() -> None:
+def test_the_name_is_a_reserved_key_and_counts_towards_the_size_limit() -> None:
     by_name = {"id": None, "members": None, "name": "a", "seeds": ["a:1"], "bootstrap_expect": 1}
     with pytest.raises(aioraft.ConfigError, match="the value of name=: leave it out"):
         node(**by_name, metadata={"name": "b"})
@@ -38,7 +38,7 @@ def test_a_name_is_given_as_such() -> None:
 
 
 @pytest.mark.asyncio
-async def test_all_know_what_each_says_of_itself_also_after_somebody_else_has_changed_it() -> None:
+async def test_a_node_publishes_its_metadata_and_restores_it_after_a_change() -> None:
     ports = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
     members = {number: f"127.0.0.1:{port.getsockname()[1]}" for number, port in enumerate(ports, start=1)}
     own = {number: {"http": f"http://10.0.0.{number}"} for number in members}

@@ -34,7 +34,7 @@ def config(**settings: Any) -> aioraft.Config:
     )
 
 
-def test_a_histogram_knows_its_quantiles_and_what_was_added() -> None:
+def test_a_histogram_gives_quantiles_and_the_difference_to_an_earlier_reading() -> None:
     before = Histogram(bounds_s=(0.001, 0.01, 0.1), counts=(1, 0, 0, 0), sum_s=0.001)
     now = Histogram(bounds_s=(0.001, 0.01, 0.1), counts=(1, 50, 49, 1), sum_s=3.0)
     added = now.since(before)
@@ -47,7 +47,7 @@ def test_a_histogram_knows_its_quantiles_and_what_was_added() -> None:
 
 
 @pytest.mark.asyncio
-async def test_proposals_by_what_came_of_them() -> None:
+async def test_proposals_are_counted_by_outcome() -> None:
     async with Cluster(1, Slow, config=config(max_entry_bytes=2000, max_pending_proposals=2)) as cluster:
         (node,) = cluster.nodes
         await node.ready()
@@ -67,7 +67,7 @@ async def test_proposals_by_what_came_of_them() -> None:
         assert metrics.limits["max_entry_bytes"] == 1
         assert metrics.drain.sum_s >= 3 * APPLY_S
         calls = [asyncio.create_task(node.propose(b"1")) for _ in range(4)]
-        await asyncio.sleep(0)  # each has begun, and none has its result
+        await asyncio.sleep(0)  # all four calls have begun, and none has its result
         proposals = node.metrics().proposals
         assert (proposals.pending, proposals.pending_bytes, proposals.waiting) == (2, 2, 2)
         await asyncio.gather(*calls)
@@ -77,7 +77,7 @@ async def test_proposals_by_what_came_of_them() -> None:
 
 
 @pytest.mark.asyncio
-async def test_reads_and_proposals_that_have_no_answer() -> None:
+async def test_reads_and_proposals_that_time_out_are_counted() -> None:
     # With `STEADY` the isolated leader does not step down, so its proposal's outcome is unknown.
     async with Cluster(3, Adder, config=STEADY) as cluster:
         leader = await cluster.leader()
@@ -96,7 +96,7 @@ async def test_reads_and_proposals_that_have_no_answer() -> None:
 
 
 @pytest.mark.asyncio
-async def test_fsyncs_and_what_apply_has_yet_to_get(tmp_path: pathlib.Path) -> None:
+async def test_fsyncs_and_unapplied_entries_are_counted(tmp_path: pathlib.Path) -> None:
     async with Cluster(1, Slow, data_dir=tmp_path) as cluster:
         (node,) = cluster.nodes
         await node.propose(b"1")
@@ -233,7 +233,7 @@ async def enter(lock: aioraft.coordination.Lock) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_lost_lock_is_counted_and_said(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_lost_lock_is_counted_and_logged(caplog: pytest.LogCaptureFixture) -> None:
     async with Cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         with pytest.raises(aioraft.LockLostError, match=r"ended: the event loop did not run for .*asyncio.to_thread"):
@@ -247,7 +247,7 @@ async def test_a_lost_lock_is_counted_and_said(caplog: pytest.LogCaptureFixture)
 
 
 @pytest.mark.asyncio
-async def test_clients_and_what_they_know_of_themselves() -> None:
+async def test_a_node_counts_its_clients_and_a_client_has_its_own_metrics() -> None:
     async with Cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         async with cluster.connect() as client, cluster.connect():
@@ -274,7 +274,7 @@ async def test_clients_and_what_they_know_of_themselves() -> None:
 
 
 @pytest.mark.asyncio
-async def test_limits_for_strangers_and_clients() -> None:
+async def test_handshake_timeouts_and_refused_clients_are_counted() -> None:
     settings = config(handshake_timeout=0.1, max_clients=2, max_clients_per_address=1)
     async with Cluster(1, Adder, config=settings) as cluster:
         (node,) = cluster.nodes
@@ -292,7 +292,7 @@ async def test_limits_for_strangers_and_clients() -> None:
 
 
 @pytest.mark.asyncio
-async def test_any_thread_may_look_also_when_the_node_has_ended() -> None:
+async def test_any_thread_can_read_metrics_even_after_the_node_has_closed() -> None:
     async with Cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         await node.propose(b"1")

@@ -37,7 +37,7 @@ def single(
     )
 
 
-async def test_before_and_after_its_life() -> None:
+async def test_calls_before_start_and_after_close_raise_node_closed_error() -> None:
     node = single()
     with pytest.raises(aioraft.NodeClosedError, match="not started"):
         await node.propose(b"1")
@@ -93,7 +93,7 @@ async def test_a_reader_whose_node_closes_ends_and_later_ones_are_refused() -> N
     with pytest.raises(StopAsyncIteration):
         await anext(commits)
     await waiting
-    await node.wait_stopped()  # also afterwards
+    await node.wait_stopped()  # on a closed node, it returns at once
 
 
 async def test_a_service_notices_that_its_node_has_stopped() -> None:
@@ -109,12 +109,12 @@ async def test_a_service_notices_that_its_node_has_stopped() -> None:
         async with node, asyncio.TaskGroup() as tasks:
             tasks.create_task(node.wait_stopped())
             reading.append(asyncio.ensure_future(anext(node.commits())))
-            unheard = asyncio.create_task(node.propose(b"1"))
+            proposing = asyncio.create_task(node.propose(b"1"))
             await asyncio.Event().wait()
     (fatal,) = caught.value.exceptions
     assert isinstance(fatal, aioraft.FatalError)
     assert isinstance(fatal.__cause__, OSError)
-    for task in (unheard, *reading):
+    for task in (proposing, *reading):
         with pytest.raises(aioraft.FatalError, match="no space left"):
             await task
     for call in (node.commits, node.leadership, node.leading):
@@ -153,7 +153,7 @@ async def test_an_entry_that_stopped_a_node_is_applied_after_its_restart(tmp_pat
         assert await node.propose(b"3") == 6
 
 
-async def test_what_stops_one_replica_stops_no_other() -> None:
+async def test_a_fatal_error_in_apply_on_one_node_does_not_stop_the_others() -> None:
     class Unlucky(Adder):
         made = 0
 
@@ -175,7 +175,7 @@ async def test_what_stops_one_replica_stops_no_other() -> None:
         assert [await other.propose(b"1") for other in others] == [3, 4]
 
 
-async def test_a_cancelled_wait_for_the_end_ends_nothing() -> None:
+async def test_cancelling_wait_stopped_does_not_stop_the_node() -> None:
     async with single() as node:
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(node.wait_stopped(), 0.01)
@@ -210,7 +210,7 @@ async def test_closing_is_idempotent_and_may_be_concurrent() -> None:
     await node.aclose()
 
 
-async def test_the_last_one_of_a_cluster_that_closes_waits_for_nobody() -> None:
+async def test_the_last_node_of_a_cluster_closes_without_waiting_for_peers() -> None:
     config = dataclasses.replace(TEST_CONFIG, close_timeout=60)
     async with asyncio.timeout(30), Cluster(3, Adder, config=config) as cluster:
         await cluster.leader()
@@ -261,7 +261,7 @@ async def test_a_failed_start_may_be_tried_again() -> None:
         await node.ready(timeout=10)
 
 
-async def test_memory_and_insecurity_are_said(
+async def test_a_log_in_memory_and_insecure_mode_cause_warnings(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("aioraft._start._has_warned_of_memory", False)
@@ -274,7 +274,7 @@ async def test_memory_and_insecurity_are_said(
     assert any("without TLS (insecure=True)" in message for message in said)
 
 
-async def test_memory_is_warned_of_once_in_a_process_and_never_in_a_test_cluster(
+async def test_a_log_in_memory_causes_one_warning_per_process_and_none_in_a_test_cluster(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("aioraft._start._has_warned_of_memory", False)
@@ -291,7 +291,7 @@ async def test_memory_is_warned_of_once_in_a_process_and_never_in_a_test_cluster
         assert levels() == ["WARNING", "INFO"]
 
 
-async def test_a_node_in_memory_cannot_come_back(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_node_in_memory_cannot_rejoin_under_its_old_id(caplog: pytest.LogCaptureFixture) -> None:
     with reserved_addresses(3) as members:
 
         def make(number: int) -> aioraft.Node[int]:
@@ -310,7 +310,7 @@ async def test_a_node_in_memory_cannot_come_back(caplog: pytest.LogCaptureFixtur
             assert await second.propose(b"1", timeout=10) == 3
 
 
-async def test_a_state_machine_whose_node_is_closed_is_used_up() -> None:
+async def test_the_state_machine_of_a_closed_node_cannot_be_reused() -> None:
     machine = Adder()
     async with single(machine=machine) as node:
         await node.propose(b"1")
@@ -328,7 +328,7 @@ async def test_status_is_typed() -> None:
         assert status.python_applied >= index > 0
 
 
-async def test_what_was_applied_is_there_after_a_restart(tmp_path: pathlib.Path) -> None:
+async def test_applied_commands_survive_a_restart(tmp_path: pathlib.Path) -> None:
     for total in (1, 2, 3):
         async with single(tmp_path) as node:
             assert await node.propose(b"1") == total

@@ -54,7 +54,7 @@ class Ledger(aioraft.Replicated):
 
 
 class Recording(Objects):
-    """Remembers the commands in its log."""
+    """Records the data of each object command that it applies."""
 
     def __init__(self, objects: Mapping[str, aioraft.Replicated]) -> None:
         super().__init__(objects)
@@ -70,7 +70,7 @@ def ledgers() -> Cluster[Any]:
 
 
 @pytest.mark.asyncio
-async def test_it_is_the_same_object_on_every_node() -> None:
+async def test_an_object_has_the_same_state_on_every_node() -> None:
     async with ledgers() as cluster:
         everywhere = [Ledger.on(node, "it") for node in cluster.nodes]
         for total, ledger in enumerate(everywhere, start=1):
@@ -82,7 +82,7 @@ async def test_it_is_the_same_object_on_every_node() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_stale_read_asks_nobody() -> None:
+async def test_a_stale_read_contacts_no_other_node() -> None:
     async with ledgers() as cluster:
         ledger = Ledger.on(cluster.nodes[0], "it")
         await ledger.add(1)
@@ -94,7 +94,7 @@ async def test_a_stale_read_asks_nobody() -> None:
 
 
 @pytest.mark.asyncio
-async def test_what_a_command_does_not_take_never_reaches_the_log() -> None:
+async def test_invalid_arguments_never_reach_the_log() -> None:
     async with Cluster(3, lambda: Recording({"it": Ledger()})) as cluster:
         ledger: Any = Ledger.on(cluster.nodes[0], "it")
         await ledger.add(1)
@@ -142,7 +142,7 @@ async def test_time_and_index_are_the_same_everywhere() -> None:
 
 
 @pytest.mark.asyncio
-async def test_what_the_system_may_have_raised_stops_the_nodes() -> None:
+async def test_an_os_error_in_a_command_stops_the_nodes() -> None:
     async with ledgers() as cluster:
         with pytest.raises(aioraft.FatalError, match="which is an OSError"):
             await Ledger.on(cluster.nodes[0], "it").blame_the_system()
@@ -183,13 +183,13 @@ async def test_a_node_that_is_started_without_its_objects_stops_at_their_first_c
 
 
 @pytest.mark.asyncio
-async def test_objects_alone_take_no_proposals() -> None:
+async def test_propose_fails_on_a_node_that_has_only_objects() -> None:
     async with ledgers() as cluster:
         with pytest.raises(aioraft.ApplyError, match="have no state_machine that could apply it"):
             await cluster.nodes[0].propose(b"1")
 
 
-def test_where_an_object_is_found() -> None:
+def test_an_object_is_found_by_name_and_type_and_needs_a_started_node() -> None:
     counter = Counter()
     node = aioraft.Node(id=1, members={1: "127.0.0.1:1"}, data_dir=None, objects={"hits": counter})
     assert Counter.on(node, "hits") is counter
@@ -213,7 +213,7 @@ async def test_a_cluster_for_locks_needs_neither_objects_nor_a_state_machine() -
 
 
 @pytest.mark.asyncio
-async def test_a_closed_node_answers_no_object() -> None:
+async def test_objects_of_a_closed_node_answer_only_stale_reads() -> None:
     async with ledgers() as cluster:
         ledger = Ledger.on(cluster.nodes[0], "it")
         await ledger.add(1)
@@ -297,7 +297,7 @@ class Accounts(aioraft.Replicated):
     @aioraft.command
     def close_day(self) -> None:
         self.yesterday = self.today
-        self.today["ann"] = len(self.today)  # an int
+        self.today["ann"] = len(self.today)  # an int, although the table declares floats
 
 
 @pytest.mark.asyncio
@@ -316,7 +316,7 @@ async def test_tables_are_the_same_before_and_after_a_restore(tmp_path: pathlib.
         assert seen(Accounts.on(node, "bank")) == seen(before)
 
 
-def test_an_empty_state_machine_beside_objects_is_the_nodes() -> None:
+def test_a_node_with_objects_keeps_a_state_machine_that_is_falsy() -> None:
     class Sized(Kept):
         def __len__(self) -> int:
             return self.total

@@ -42,7 +42,7 @@ def nowhere() -> Iterator[str]:
 
 
 @pytest.mark.asyncio
-async def test_a_cluster_that_is_not_formed_is_the_reason_whatever_is_asked(nowhere: str) -> None:
+async def test_each_timeout_says_that_the_cluster_is_not_formed(nowhere: str) -> None:
     prices = Dict[float]()
     members = {1: "127.0.0.1:1", 2: nowhere}
     node = aioraft.Node[Any](
@@ -63,13 +63,13 @@ async def test_a_cluster_that_is_not_formed_is_the_reason_whatever_is_asked(nowh
 
 
 @pytest.mark.asyncio
-async def test_first_values_that_no_entry_can_hold_are_the_reason() -> None:
+async def test_a_timeout_says_that_the_initial_values_exceed_the_entry_size() -> None:
     names = Names()
     config = dataclasses.replace(TEST_CONFIG, max_entry_bytes=100_000)
     members = {1: "127.0.0.1:0"}
     async with aioraft.Node(id=1, members=members, data_dir=None, objects={"names": names}, config=config) as node:
         await node.ready()
-        with pytest.raises(aioraft.ProposalTimeoutError, match="first values of this node's objects are too large"):
+        with pytest.raises(aioraft.ProposalTimeoutError, match="initial values of this node's objects are too large"):
             await names.add("y", timeout=SHORT_S)
 
 
@@ -82,7 +82,7 @@ async def test_a_watch_needs_a_node_that_has_started() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_lost_majority_is_the_reason_and_not_what_the_others_know() -> None:
+async def test_a_timeout_blames_a_lost_majority_rather_than_an_older_build() -> None:
     async with Cluster(3, builds(new, old, new)) as cluster:
         await New.on(cluster.nodes[0], "it").add(1)
         await asyncio.gather(*(cluster.nodes[number].aclose() for number in (1, 2)))
@@ -95,7 +95,7 @@ async def test_a_lost_majority_is_the_reason_and_not_what_the_others_know() -> N
 
 
 @pytest.mark.asyncio
-async def test_a_voter_that_never_spoke_is_told_from_one_of_another_build() -> None:
+async def test_a_timeout_distinguishes_a_voter_that_has_not_reported_from_another_build() -> None:
     async with Cluster(3, builds(new, old, lambda: Objects({"else": Counter()}))) as cluster:
         one = New.on(cluster.nodes[0], "it")
         knowledge: Any = cluster.nodes[0]._state_machine
@@ -135,7 +135,7 @@ class Jobs(aioraft.Replicated):
 
 
 @pytest.mark.asyncio
-async def test_calls_take_a_timeout_unless_the_method_does() -> None:
+async def test_timeout_limits_a_call_unless_the_method_has_such_a_parameter() -> None:
     async with Cluster(3, lambda: Objects({"jobs": Jobs(), "hits": Counter()})) as cluster, cluster.connect() as client:
         for one in (cluster.nodes[0], client):
             jobs, hits = Jobs.on(one, "jobs"), Counter.on(one, "hits")
@@ -156,7 +156,7 @@ async def test_calls_take_a_timeout_unless_the_method_does() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_client_says_in_time_why_no_node_has_taken_it_in(nowhere: str) -> None:
+async def test_a_client_that_cannot_connect_times_out_with_the_reason(nowhere: str) -> None:
     client = aioraft.connect(nowhere, timeout=SHORT_S)
     with pytest.raises(aioraft.ReadTimeoutError, match=rf"was not connected within 0.2 s: .*{nowhere}: .*refused"):
         await client.start()
@@ -193,7 +193,7 @@ async def test_a_leadership_that_changes_while_the_node_ends_leaves_no_traceback
         (lambda: Simulation(1, 3, Counter, command=[b""]), "factory = Counter: "),  # type: ignore[arg-type]
     ],
 )
-def test_what_is_no_set_of_objects_is_refused(make: Callable[[], object], says: str) -> None:
+def test_objects_passed_in_the_wrong_form_are_refused(make: Callable[[], object], says: str) -> None:
     with pytest.raises(aioraft.ConfigError, match=says):
         make()
 
@@ -224,9 +224,9 @@ class Quotas(aioraft.Replicated):
 
 
 @pytest.mark.asyncio
-async def test_the_state_changes_in_commands_only(tmp_path: pathlib.Path) -> None:
+async def test_changing_the_state_outside_a_command_is_refused(tmp_path: pathlib.Path) -> None:
     quotas = Quotas()
-    quotas.limit = 20  # it has no node yet
+    quotas.limit = 20  # allowed, because the object has no node yet
     async with Cluster(1, lambda: Objects({"it": quotas}), data_dir=tmp_path) as cluster:
         assert await quotas.spend("ann") == 20
         changes: list[Callable[[], object]] = [
@@ -239,7 +239,7 @@ async def test_the_state_changes_in_commands_only(tmp_path: pathlib.Path) -> Non
         for change in changes:
             with pytest.raises(aioraft.ConfigError, match="on this node only: the state is changed inside commands"):
                 change()
-        with pytest.raises(aioraft.ConfigError, match=r"Quotas.limit was to be changed"):
+        with pytest.raises(aioraft.ConfigError, match=r"Quotas.limit would be changed"):
             await quotas.meddle()
         assert await quotas.look() == 20
         assert (quotas.seen, dict(quotas.used), await quotas.spend("ann")) == (1, {"ann": 1}, 20)

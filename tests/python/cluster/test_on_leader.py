@@ -70,7 +70,7 @@ def service(node: aioraft.Node[int]) -> web.Application:
 async def three_services(
     config: aioraft.Config = STEADY,
 ) -> AsyncIterator[tuple[dict[int, aioraft.Node[int]], dict[int, str]]]:
-    """Three nodes that serve HTTP, and their addresses, which are in their metadata."""
+    """Yield three nodes that serve HTTP, and their URLs. Each node has its URL in its metadata."""
     with reserved_addresses(3) as members:
         async with contextlib.AsyncExitStack() as stack:
             nodes: dict[int, aioraft.Node[int]] = {}
@@ -109,7 +109,7 @@ async def test_a_request_runs_on_the_leader() -> None:
 
 
 @on_every_loop
-async def test_a_request_is_passed_on_as_it_comes() -> None:
+async def test_a_proxied_request_and_its_response_are_streamed() -> None:
     async with three_services() as (nodes, urls), ClientSession(timeout=DEADLINE) as session:
         leader = leader_of(nodes)
         answered = asyncio.Event()
@@ -136,7 +136,7 @@ async def test_a_request_is_passed_on_as_it_comes() -> None:
 
 
 @pytest.mark.asyncio
-async def test_requests_are_passed_on_beside_hundreds_that_stay_open() -> None:
+async def test_requests_are_proxied_while_hundreds_of_others_stay_open() -> None:
     connector = TCPConnector(limit=0)
     async with three_services() as (nodes, urls), ClientSession(connector=connector, timeout=DEADLINE) as session:
         follower = urls[leader_of(nodes) % 3 + 1]
@@ -158,7 +158,7 @@ async def test_requests_are_passed_on_beside_hundreds_that_stay_open() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_compressed_body_is_whole_on_the_other_side() -> None:
+async def test_a_compressed_body_passes_the_proxy_intact() -> None:
     async with three_services() as (nodes, urls), ClientSession(timeout=DEADLINE, auto_decompress=False) as session:
         follower = urls[leader_of(nodes) % 3 + 1]
         async with session.post(f"{follower}/passed-on", data=PACKED, headers={"Content-Encoding": "gzip"}) as response:
@@ -172,7 +172,7 @@ async def test_a_compressed_body_is_whole_on_the_other_side() -> None:
 
 
 @pytest.mark.asyncio
-async def test_no_answer_names_an_address() -> None:
+async def test_error_responses_reveal_no_address() -> None:
     async with three_services() as (nodes, urls), ClientSession(timeout=DEADLINE) as session:
         leader = leader_of(nodes)
         follower = leader % 3 + 1
@@ -204,12 +204,12 @@ async def test_two_nodes_do_not_pass_a_request_back_and_forth() -> None:
 
 
 @pytest.mark.asyncio
-async def test_without_a_leader_it_says_when_to_come_again() -> None:
+async def test_without_a_leader_the_response_is_503_with_retry_after() -> None:
     async with three_services(TEST_CONFIG) as (nodes, urls), ClientSession(timeout=DEADLINE) as session:
         leader = leader_of(nodes)
         left = nodes.pop(leader % 3 + 1)
         await asyncio.gather(*(node.aclose() for node in nodes.values()))
-        await until(lambda: left.status().leader is None, "it has heard that nobody leads")
+        await until(lambda: left.status().leader is None, "the node knows no leader")
         for path in ("redirected/a", "passed-on"):
             async with session.post(f"{urls[left.id]}/{path}") as response:
                 assert (response.status, response.headers["Retry-After"]) == (503, "1")

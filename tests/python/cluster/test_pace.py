@@ -27,7 +27,7 @@ async def enter(manager: Any) -> None:
         pass
 
 
-async def go_over(items: AsyncIterator[Any]) -> None:
+async def exhaust(items: AsyncIterator[Any]) -> None:
     async for _ in items:
         pass
 
@@ -36,10 +36,10 @@ CALLS: dict[str, Call] = {
     "lock": lambda node: enter(node.lock("one")),
     "a lock of a factory": lambda node: enter(DistributedLock("one", node)),
     "election": lambda node: enter(node.election("one")),
-    "leaders": lambda node: go_over(node.election("one").leaders()),
+    "leaders": lambda node: exhaust(node.election("one").leaders()),
     "leader": lambda node: node.election("one").leader(),
-    "every": lambda node: go_over(node.every(1, name="one")),
-    "cron": lambda node: go_over(node.cron("* * * * *", name="one")),
+    "every": lambda node: exhaust(node.every(1, name="one")),
+    "cron": lambda node: exhaust(node.cron("* * * * *", name="one")),
     "propose": lambda node: node.propose(b"1"),
     "what cannot be proposed": lambda node: node.propose("1"),  # type: ignore[arg-type]
     "propose_many": lambda node: node.propose_many([b"1"]),
@@ -47,9 +47,9 @@ CALLS: dict[str, Call] = {
     "read_barrier": lambda node: node.read_barrier(),
     "ready": lambda node: node.ready(),
     "wait_for_leader": lambda node: node.wait_for_leader(),
-    "commits": lambda node: go_over(node.commits()),
-    "leadership": lambda node: go_over(node.leadership()),
-    "leading": lambda node: go_over(node.leading()),
+    "commits": lambda node: exhaust(node.commits()),
+    "leadership": lambda node: exhaust(node.leadership()),
+    "leading": lambda node: exhaust(node.leading()),
     "snapshot": lambda node: node.snapshot(),
     "locks": lambda node: node.locks(),
     "remove": lambda node: node.remove(1),
@@ -82,7 +82,7 @@ async def try_for_ever(call: Call, node: aioraft.Node[Any]) -> None:
 
 
 @pytest.mark.parametrize("what", CALLS)
-async def test_who_tries_for_ever_lets_the_loop_run(what: str) -> None:
+async def test_a_tight_retry_loop_lets_the_event_loop_run(what: str) -> None:
     if what != "start":
         await try_for_ever(CALLS[what], make_node())
     closed = make_node()
@@ -90,7 +90,9 @@ async def test_who_tries_for_ever_lets_the_loop_run(what: str) -> None:
     await try_for_ever(CALLS[what], closed)
 
 
-async def test_the_same_beside_a_node_that_ran(raft_cluster: RaftCluster) -> None:
+async def test_a_tight_retry_loop_lets_the_event_loop_run_after_a_started_node_has_closed(
+    raft_cluster: RaftCluster,
+) -> None:
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         async with node.lock("one"):
@@ -102,7 +104,7 @@ async def test_the_same_beside_a_node_that_ran(raft_cluster: RaftCluster) -> Non
 
 
 @pytest.mark.parametrize("kind", [aioraft.Node, aioraft.Client, aioraft.coordination.Lock, Election])
-async def test_whatever_is_awaited_is_paced(kind: type) -> None:
+async def test_every_public_coroutine_method_is_paced(kind: type) -> None:
     calls = inspect.getmembers(kind, inspect.iscoroutinefunction)
     public = [call for name, call in calls if not name.startswith("_") or name == "__aenter__"]
     assert public

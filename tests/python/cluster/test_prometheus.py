@@ -68,7 +68,7 @@ async def test_several_nodes_and_clients_of_one_process_from_another_thread() ->
     assert figures["aioraft_proposals_total", node, "applied"] == counts[node]
 
 
-def test_what_is_not_started_gives_nothing_yet() -> None:
+def test_an_unstarted_node_has_no_samples() -> None:
     registry = prometheus_client.CollectorRegistry(auto_describe=True)
     members = {1: "127.0.0.1:7400"}
     registry.register(RaftCollector(aioraft.Node(id=1, members=members, data_dir=None, state_machine=Adder())))
@@ -120,7 +120,7 @@ def check_query(title: str, expression: str, legend: str) -> set[str]:
     return names
 
 
-def test_every_query_of_the_dashboard_is_about_series_that_there_are() -> None:
+def test_every_query_of_the_dashboard_uses_existing_series() -> None:
     known, used = series(), set[str]()
     board = json.loads(DASHBOARD.read_text())
     for title, expression, legend in queries(board["panels"]):

@@ -33,7 +33,7 @@ async def test_a_full_node_makes_propose_wait() -> None:
     assert sorted(core.proposed) == [b"1", b"2"]
 
 
-async def test_no_room_in_time_means_not_committed() -> None:
+async def test_a_timeout_while_the_node_is_full_means_not_committed() -> None:
     core = StubCore()
     core.full = True
     node = node_over(core)
@@ -81,14 +81,14 @@ async def test_a_bad_item_refuses_the_whole_list() -> None:
 @pytest.mark.parametrize(
     "single", [b"abc", bytearray(b"abc"), memoryview(b"abc"), "abc", 1, None], ids=lambda single: type(single).__name__
 )
-async def test_a_single_command_is_not_many(single: Any) -> None:
+async def test_propose_many_refuses_a_single_command(single: Any) -> None:
     core = StubCore()
     with pytest.raises(TypeError, match=r"^propose_many\(items = .*: it takes several commands, such as"):
         await node_over(core).propose_many(single)
     assert core.proposed == []
 
 
-async def test_many_keep_their_order_and_say_which_failed() -> None:
+async def test_propose_many_keeps_the_order_and_reports_which_items_failed() -> None:
     core = StubCore()
     node = node_over(core)
     assert await node.propose_many([]) == []
@@ -103,7 +103,7 @@ async def test_many_keep_their_order_and_say_which_failed() -> None:
 
 
 @pytest.mark.parametrize("machine", [Adder, BatchAdder])
-async def test_results_come_from_the_asking_nodes_own_state(machine: type[Adder]) -> None:
+async def test_results_come_from_the_proposing_nodes_own_state(machine: type[Adder]) -> None:
     async with Cluster(3, machine) as cluster:
         totals = [await node.propose(b"1") for node in cluster.nodes for _ in range(5)]
         assert totals == list(range(1, 16))
@@ -123,14 +123,14 @@ async def test_what_apply_raises_reaches_the_proposer() -> None:
         assert await node.propose(b"2") == 2
 
 
-async def test_what_is_too_long_is_refused() -> None:
+async def test_a_proposal_above_max_entry_bytes_is_refused() -> None:
     config = aioraft.Config(max_entry_bytes=1024, election_timeout=0.3, heartbeat_interval=0.03)
     async with Cluster(1, Adder, config=config) as cluster:
         with pytest.raises(aioraft.ProposalTooLargeError):
             await cluster.nodes[0].propose(b"1" * 1025)
 
 
-async def test_every_kind_of_bytes_is_taken() -> None:
+async def test_bytes_bytearray_and_memoryview_are_accepted() -> None:
     async with Cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         kinds: list[aioraft.Data] = [b"1", bytearray(b"1"), memoryview(b"1")]

@@ -136,6 +136,6 @@ async def test_a_result_that_refers_to_its_future_is_collected() -> None:
         result = await future
         result.future, alive = future, weakref.ref(result)
         del result, future
-        await asyncio.sleep(0)  # the callback that has resumed this task still has the future
+        await asyncio.sleep(0)  # the callback that resumed this task refers to the future until it returns
         gc.collect()
         assert alive() is None

@@ -82,7 +82,7 @@ def told(error: BaseException) -> str:
 
 
 @pytest.fixture
-def everything(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixture]:
+def all_logs(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixture]:
     caplog.set_level(1, logger="aioraft")
     yield caplog
 
@@ -113,7 +113,7 @@ def options(tls: aioraft.TLS) -> list[str]:
 
 @pytest.mark.asyncio
 async def test_files_are_read_however_they_were_pasted(
-    tmp_path: pathlib.Path, everything: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
+    tmp_path: pathlib.Path, all_logs: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
 ) -> None:
     authority = Authority(tmp_path)
     own, admin = authority.tls("node"), authority.tls("operator", role="admin")
@@ -137,12 +137,12 @@ async def test_files_are_read_however_they_were_pasted(
                 await client.propose(b"1")
             shown = [repr(running), repr(running.config), json.dumps(report(running)), repr(client)]
         for secret in secrets:
-            secret.check(everything.text, *capsys.readouterr(), *shown)
-        everything.clear()
+            secret.check(all_logs.text, *capsys.readouterr(), *shown)
+        all_logs.clear()
 
 
 @pytest.mark.asyncio
-async def test_key_and_certificates_may_stand_in_one_file(tmp_path: pathlib.Path) -> None:
+async def test_key_and_certificates_may_share_one_file(tmp_path: pathlib.Path) -> None:
     own = Authority(tmp_path).tls("node")
     assert own.cert is not None
     assert own.key is not None
@@ -154,8 +154,8 @@ async def test_key_and_certificates_may_stand_in_one_file(tmp_path: pathlib.Path
 
 
 @pytest.mark.asyncio
-async def test_what_cannot_be_read_is_refused_with_the_cause_and_nothing_of_the_key(
-    listener: str, tmp_path: pathlib.Path, everything: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
+async def test_an_unreadable_key_is_refused_with_the_cause_and_does_not_leak(
+    listener: str, tmp_path: pathlib.Path, all_logs: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
 ) -> None:
     good = Authority(tmp_path).tls("node")
     assert good.key is not None
@@ -176,21 +176,21 @@ async def test_what_cannot_be_read_is_refused_with_the_cause_and_nothing_of_the_
             said += [told(lost.value), repr(tls)]
             assert await command("status", "--node", listener, *options(tls)) != 0
         if way == "cut off":  # one case is enough: `aioraft serve` starts a node, as this test does
-            said.append(await served(tmp_path, good))
+            said.append(await run_failing_serve(tmp_path, good))
             assert "tls.key = " in said[-1]
             assert "Traceback" not in said[-1]
         assert cause in said[0], (way, said[0])
-        secret.check(everything.text, *capsys.readouterr(), *said)
-        everything.clear()
+        secret.check(all_logs.text, *capsys.readouterr(), *said)
+        all_logs.clear()
     for change in READABLE.values():
         path.write_bytes(change(secret.pem))
         for tls in (dataclasses.replace(good, cert=path), dataclasses.replace(good, ca=path)):
             with pytest.raises(aioraft.ConfigError, match="but a private key: are cert= and key= mixed up") as refused:
                 await node(tls).start()
-            secret.check(everything.text, told(refused.value))
+            secret.check(all_logs.text, told(refused.value))
 
 
-def test_a_secret_would_be_found(tmp_path: pathlib.Path) -> None:
+def test_the_leak_check_detects_a_leaked_key(tmp_path: pathlib.Path) -> None:
     pem = pathlib.Path(str(Authority(tmp_path).tls("node").key)).read_text()
     line = pem.splitlines()[2]
     for way in (pem, line, repr(pem), str(list(line.encode())), str(list(base64.b64decode(line[:40])))):
@@ -198,7 +198,7 @@ def test_a_secret_would_be_found(tmp_path: pathlib.Path) -> None:
             Secret(pem).check(f"wrong: {way}")
 
 
-async def served(folder: pathlib.Path, tls: aioraft.TLS) -> str:
+async def run_failing_serve(folder: pathlib.Path, tls: aioraft.TLS) -> str:
     """Run `aioraft serve`, which must fail, and return its output."""
     settings = folder / "node.toml"
     settings.write_text(
@@ -213,7 +213,7 @@ async def served(folder: pathlib.Path, tls: aioraft.TLS) -> str:
     return done.stdout + done.stderr
 
 
-def test_a_key_in_the_place_of_its_path_is_not_repeated(
+def test_a_key_given_instead_of_its_path_does_not_leak(
     listener: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     good = Authority(tmp_path).tls("node")
@@ -254,7 +254,7 @@ def test_tokens_are_not_shown() -> None:
 
 
 @pytest.mark.asyncio
-async def test_payloads_are_not_shown(everything: pytest.LogCaptureFixture) -> None:
+async def test_payloads_are_not_shown(all_logs: pytest.LogCaptureFixture) -> None:
     assert "secret" not in repr(aioraft.Entry(1, 1, b"secret"))
     async with Cluster(2, Adder) as cluster:
         running = await cluster.leader()
@@ -265,5 +265,5 @@ async def test_payloads_are_not_shown(everything: pytest.LogCaptureFixture) -> N
                 await call
             assert "secret" not in str(refused.value)
     decimals = ", ".join(map(str, b"secret"))
-    raft = [record.getMessage() for record in everything.records if record.name == "aioraft.raft"]
+    raft = [record.getMessage() for record in all_logs.records if record.name == "aioraft.raft"]
     assert decimals not in "".join(raft)  # raft-rs logs its messages only in a debug build

@@ -82,17 +82,17 @@ async def test_no_page_of_another_site_changes_anything(served: Served) -> None:
     assert (status, await served.call("GET", "/keys?values=false")) == (200, (200, []))
 
 
-async def test_what_json_lacks_is_answered_all_the_same() -> None:
+async def test_results_of_types_that_json_lacks_are_encoded() -> None:
     assert json.loads(_encode_result({(1, 2): b"x"})) == {"$dict": [[[1, 2], {"$bytes": "eA=="}]]}
     assert json.loads(_encode_result({(1, 2)})) == [[1, 2]]
 
 
-async def test_a_body_that_is_not_what_its_headers_say_is_the_clients_mistake(served: Served) -> None:
+async def test_a_body_that_does_not_match_its_content_encoding_gets_400(served: Served) -> None:
     status, said = await served.call("PUT", "/keys/a", b"no gzip", **{"Content-Encoding": "gzip"})
     assert (status, "not what its headers say" in said["error"]) == (400, True)
 
 
-async def test_a_flag_says_what_it_says(served: Served) -> None:
+async def test_boolean_query_parameters_are_parsed_by_their_value(served: Served) -> None:
     for number, flag in enumerate(("false", "False", "0")):
         assert await served.call("PUT", f"/keys/flag?absent={flag}", str(number)) == (204, "")
     assert await served.call("GET", "/keys/flag?stale=true") == (200, "2")
@@ -109,14 +109,14 @@ async def test_a_job_is_taken_and_done(served: Served) -> None:
     assert await served.call("POST", "/objects/jobs/take") == (200, None)
 
 
-async def test_numbers_mean_in_json_what_they_are(served: Served) -> None:
+async def test_whole_floats_count_as_integers_and_values_may_be_negative(served: Served) -> None:
     assert await served.call("POST", "/objects/hits/add", '{"n": 5.0}') == (200, 5)
     for value in (0, -1, [10.5]):  # unlike a duration, a value may be zero or negative
         body = json.dumps({"key": "a", "expected": value, "value": value})
         assert await served.call("POST", "/objects/flags/compare_and_set", body) == (200, False)
 
 
-async def test_a_request_that_waits_for_a_majority_does_not_hold_up_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_request_that_waits_for_a_majority_does_not_block_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_serve_node, "DRAIN_S", 0.1)
     config = dataclasses.replace(TEST_CONFIG, close_timeout=0.1, propose_timeout=3600)
     asked = asyncio.Event()
@@ -148,7 +148,7 @@ async def test_an_unknown_outcome_is_explained_in_terms_of_http() -> None:
     app = make_app(node, node.objects, None, is_local=True)
     app.middlewares.append(pass_deadline)
     async with TestClient(TestServer(app)) as client, client.put("/keys/a", data=b"1") as answer:
-        assert (answer.status, "repeat only what may happen twice" in await answer.text()) == (504, True)
+        assert (answer.status, "repeat it only if idempotent" in await answer.text()) == (504, True)
 
 
 @pytest.mark.parametrize(
@@ -171,14 +171,14 @@ async def test_an_unknown_outcome_is_explained_in_terms_of_http() -> None:
         ("hits/value", None, 405, "there is no POST /objects/hits/value"),
     ],
 )
-async def test_what_cannot_be_is_said_in_json(
+async def test_invalid_requests_get_errors_in_json(
     served: Served, path: str, body: str | None, status: int, said: str
 ) -> None:
     answered, answer = await served.call("POST", f"/objects/{path}", body)
     assert (answered, said in answer["error"]) == (status, True), answer
 
 
-async def test_what_is_described_holds(served: Served) -> None:
+async def test_the_server_matches_its_openapi_description(served: Served) -> None:
     """Generate requests from `/openapi.json`: the server must accept the valid ones, and refuse the others."""
     status, description = await served.call("GET", "/openapi.json")
     assert status == 200

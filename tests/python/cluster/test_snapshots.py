@@ -104,7 +104,7 @@ async def test_the_log_is_compacted_by_itself(
 
 
 @pytest.mark.asyncio
-async def test_never_means_never(tmp_path: pathlib.Path, members: dict[int, str]) -> None:
+async def test_no_snapshot_is_taken_if_both_limits_are_none(tmp_path: pathlib.Path, members: dict[int, str]) -> None:
     async with node(tmp_path, members, Counting(), snapshot_entries=None, snapshot_bytes=None) as running:
         await running.propose_many([b"1"] * 1000)
         await running.propose(b"1")
@@ -114,7 +114,7 @@ async def test_never_means_never(tmp_path: pathlib.Path, members: dict[int, str]
 
 
 @pytest.mark.asyncio
-async def test_a_log_that_is_kept_whole_is_said_once(
+async def test_a_node_logs_once_that_it_cannot_compact_without_a_snapshot_method(
     tmp_path: pathlib.Path, members: dict[int, str], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "aioraft.node")
@@ -163,7 +163,7 @@ async def test_a_snapshot_that_fails_is_tried_again(tmp_path: pathlib.Path, memb
 
 
 @pytest.mark.asyncio
-async def test_every_node_takes_its_own(tmp_path: pathlib.Path) -> None:
+async def test_every_node_takes_its_own_snapshots(tmp_path: pathlib.Path) -> None:
     async with Cluster(3, Counting, data_dir=tmp_path) as cluster:
         leader = await cluster.leader()
         await leader.propose_many([b"1"] * 100)
@@ -213,7 +213,7 @@ async def test_a_follower_that_was_away_too_long_is_sent_the_state(kind: type[Co
 
 
 @pytest.mark.asyncio
-async def test_what_only_the_snapshot_contains_ends_without_a_result() -> None:
+async def test_a_proposal_that_arrives_in_a_snapshot_is_applied_without_a_result() -> None:
     # `STEADY` prevents the election of another leader, which would still have the whole log.
     config = dataclasses.replace(STEADY, snapshot_entries=None, snapshot_trail=0)
     async with Cluster(3, Counting, config=config) as cluster:
@@ -240,18 +240,18 @@ async def test_what_only_the_snapshot_contains_ends_without_a_result() -> None:
 async def test_a_new_node_does_not_need_the_commands_from_before_the_last_snapshot(tmp_path: pathlib.Path) -> None:
     """Simulates a release that has dropped a command which the log still contains."""
 
-    class Later(Counting):
+    class DropsACommand(Counting):
         is_old = True
 
         def apply(self, entry: aioraft.Entry) -> int:
             return super().apply(entry) if self.is_old or entry.data != b"2" else self.total
 
-    async with Cluster(3, Later, data_dir=tmp_path) as cluster:
+    async with Cluster(3, DropsACommand, data_dir=tmp_path) as cluster:
         await (await cluster.leader()).propose_many([b"2"] * 10)
         await cluster.wait_agreement()
         for running in cluster.nodes:
             await running.snapshot()
-        Later.is_old = False
+        DropsACommand.is_old = False
         fourth = await cluster.add()
         await cluster.nodes[0].promote(4)
         assert await fourth.propose(b"1") == 21
@@ -265,7 +265,7 @@ def total(node: aioraft.Node[int]) -> int:
 
 LOG_MIB = 64
 MOST_MIB = LOG_MIB + 2 * LOG_MIB // 4
-"""`LOG_MIB` plus two log files, each a quarter of that: unneeded files are deleted only once the log has `LOG_MIB`."""
+"""`LOG_MIB` plus two log files of `LOG_MIB / 4` each, because old files are deleted only once the log has `LOG_MIB`."""
 
 
 @pytest.mark.asyncio
@@ -273,13 +273,13 @@ async def test_the_data_directory_stays_bounded(tmp_path: pathlib.Path, members:
     """Set `AIORAFT_LOAD_ENTRIES=300000` for a long run. The entries always add up to about 150 MiB or more."""
     entries = int(os.environ.get("AIORAFT_LOAD_ENTRIES", "10000"))
     entry_bytes = max(3000, (150 << 20) // entries)
-    chance = random.Random(1)
+    rng = random.Random(1)
     async with node(
         tmp_path, members, Length(), snapshot_entries=1000, snapshot_trail=100, log_bytes=LOG_MIB << 20
     ) as running:
         while await running.propose(b"") < entries:
             # Random bytes, because compressible ones would take little space.
-            await running.propose_many([chance.randbytes(entry_bytes) for _ in range(200)], timeout=None)
+            await running.propose_many([rng.randbytes(entry_bytes) for _ in range(200)], timeout=None)
             status = running.status()
             assert status.log_bytes <= MOST_MIB << 20
             assert status.last_index - status.first_index < 10_000

@@ -73,8 +73,8 @@ async def test_a_leader_knows_what_each_peer_holds() -> None:
 
 async def test_role_term_leader_and_indexes() -> None:
     assert set(get_args(aioraft.Role)) >= {"forming", "leader", "follower"}
-    async with one_of_three() as lonely:
-        status = lonely.status()
+    async with one_of_three() as unformed:
+        status = unformed.status()
         assert (status.role, status.leader, status.commit) == ("forming", None, 1)
         assert [peer.connected for peer in status.peers] == [False, False]
     async with Cluster(3, Adder, config=STEADY) as cluster:
@@ -93,7 +93,7 @@ async def test_role_term_leader_and_indexes() -> None:
         assert leader.status().timestamp_ns > before.timestamp_ns
 
 
-async def test_pending_proposals_are_those_without_an_end() -> None:
+async def test_pending_proposals_include_cancelled_calls_but_not_expired_ones() -> None:
     async with one_of_three() as node:
         waiting = [asyncio.create_task(node.propose(b"1", timeout=None)) for _ in range(3)]
         await until(lambda: node.status().pending_proposals == 3, "three proposals to be pending")
@@ -119,7 +119,7 @@ async def test_the_longest_drain_includes_apply() -> None:
 
 
 @pytest.mark.parametrize("starts", [1, 2])
-async def test_the_log_and_its_disk(tmp_path: pathlib.Path, starts: int) -> None:
+async def test_boot_fsyncs_and_log_size(tmp_path: pathlib.Path, starts: int) -> None:
     for _ in range(starts - 1):
         async with Cluster(1, Adder, data_dir=tmp_path) as cluster:
             await cluster.leader()

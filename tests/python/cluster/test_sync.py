@@ -97,7 +97,7 @@ def test_all_kinds_of_calls(cluster: aioraft.sync.Calls[int]) -> None:
         cluster.propose("1")  # type: ignore[arg-type]
 
 
-def test_what_only_nodes_have(node: aioraft.sync.Node[int]) -> None:
+def test_calls_that_only_nodes_have(node: aioraft.sync.Node[int]) -> None:
     assert list(node.members()) == [node.id] == [1]
     assert node.snapshot() > 0
     term = next(node.leading())
@@ -136,7 +136,7 @@ def test_any_number_of_threads(node: aioraft.sync.Node[int]) -> None:
     assert sorted(totals) == list(range(before + 1, before + THREADS * 10 + 1))
 
 
-def test_a_lock_is_one_threads_at_a_time(client: aioraft.sync.Client) -> None:
+def test_one_thread_at_a_time_holds_a_lock(client: aioraft.sync.Client) -> None:
     lock = client.lock("one")
     assert lock.name == "one"
     inside: list[int] = []
@@ -183,7 +183,7 @@ def test_a_leader_resigns_from_another_thread(node: aioraft.sync.Node[int], clie
             assert client.election("one").leader().token == grant.token
             resigning = other.submit(election.resign)
             while True:
-                grant.check()  # raises after the resignation, and `with` suppresses that
+                grant.check()  # raises after the resignation, and `with election` suppresses the error
         resigning.result(DEADLINE)
     assert not election.is_leader
 
@@ -222,7 +222,7 @@ def interrupted_when(condition: Callable[[], bool]) -> Iterator[None]:
         pressing.join()
 
 
-def test_ctrl_c_ends_a_wait_for_a_lock_and_leaves_nothing_in_the_line(
+def test_ctrl_c_ends_a_wait_for_a_lock_and_leaves_no_claim(
     node: aioraft.sync.Node[int], client: aioraft.sync.Client
 ) -> None:
     lock = client.lock("one", timeout=None)
@@ -279,7 +279,7 @@ def test_ctrl_c_at_any_moment_leaves_no_lock_behind(
         pass
 
 
-def test_ctrl_c_ends_a_step_which_loses_nothing(node: aioraft.sync.Node[int]) -> None:
+def test_ctrl_c_interrupts_next_and_loses_no_entry(node: aioraft.sync.Node[int]) -> None:
     commits = node.commits()
     with interrupted_when(lambda: bool(node._per_process.runner().thread._calls)):
         next(commits)
@@ -378,7 +378,7 @@ def _connects(client: aioraft.sync.Client) -> bool:
     return False
 
 
-def test_where_an_event_loop_runs_already(client: aioraft.sync.Client) -> None:
+def test_calls_work_inside_a_running_event_loop(client: aioraft.sync.Client) -> None:
     """As in a notebook."""
 
     async def cell() -> Any:
@@ -393,10 +393,10 @@ def test_a_call_from_the_loops_own_thread_is_refused(node: aioraft.sync.Node[int
     assert isinstance(failed.value.__cause__, aioraft.ReentrantCallError)
 
 
-def test_a_daemon_that_calls_while_the_interpreter_ends_says_nothing(
+def test_a_daemon_thread_that_calls_during_interpreter_shutdown_exits_silently(
     client: aioraft.sync.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """This also holds if the client is already closed when the call begins."""
+    """The thread exits silently even if the client is already closed when the call begins."""
     ends: list[type[BaseException]] = []
     monkeypatch.setattr(threading, "excepthook", lambda raised: ends.append(raised.exc_type))
     client.ready()
@@ -412,7 +412,7 @@ def test_a_daemon_that_calls_while_the_interpreter_ends_says_nothing(
         client.ready()
 
 
-def test_a_client_that_is_dropped_ends(node: aioraft.sync.Node[int]) -> None:
+def test_dropping_a_client_ends_its_thread(node: aioraft.sync.Node[int]) -> None:
     client = aioraft.sync.connect(node.address)
     client.ready()
     thread = client._per_process.runner().thread._thread

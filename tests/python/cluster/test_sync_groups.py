@@ -1,4 +1,4 @@
-"""`aioraft.sync.Node.groups`: groups whose state threads use."""
+"""`aioraft.sync.Node.groups`: using groups from threads, without an event loop."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def node() -> Iterator[aioraft.sync.Node[int]]:
 
 
 def test_threads_use_the_same_groups(node: aioraft.sync.Node[int]) -> None:
-    rooms = node.groups("rooms", BlockingRoom)  # before the start, as well as after it
+    rooms = node.groups("rooms", BlockingRoom)  # `groups` may be called before the node starts
     with node, ThreadPoolExecutor(8) as threads:
         lengths = threads.map(lambda number: rooms.open("lobby").state.say(str(number)), range(40))
         assert sorted(lengths) == list(range(1, 41))

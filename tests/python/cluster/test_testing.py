@@ -85,7 +85,7 @@ async def test_a_lock_of_the_test_itself_is_lost_with_the_cluster() -> None:
 
 
 @pytest.mark.asyncio
-async def test_the_rest_agrees_when_the_leader_has_left() -> None:
+async def test_the_other_nodes_agree_after_the_leader_has_closed() -> None:
     async with Cluster(3, Adder) as cluster:
         first = await cluster.leader()
         await first.propose(b"1")
@@ -105,7 +105,7 @@ async def test_a_factory_that_gives_one_instance_twice_is_refused() -> None:
 
 
 @pytest.mark.asyncio
-async def test_what_is_waited_for_in_vain_is_said() -> None:
+async def test_a_wait_that_times_out_describes_the_nodes() -> None:
     async with Cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         await leader.propose(b"1")
@@ -118,7 +118,7 @@ async def test_what_is_waited_for_in_vain_is_said() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_cluster_that_was_not_opened_says_so() -> None:
+async def test_a_cluster_that_was_not_opened_refuses_calls() -> None:
     cluster = Cluster(3, Adder)
     for call in (cluster.leader, cluster.wait_agreement, cluster.add, lambda: cluster.crash(1)):
         with pytest.raises(aioraft.RaftError, match="inside `async with`"):
@@ -127,7 +127,7 @@ async def test_a_cluster_that_was_not_opened_says_so() -> None:
 
 def test_wrong_arguments_are_refused() -> None:
     machine: Any = Adder()
-    with pytest.raises(aioraft.ConfigError, match="give what makes one, such as the class"):
+    with pytest.raises(aioraft.ConfigError, match="give a factory, such as the class"):
         Cluster(3, machine)
-    with pytest.raises(aioraft.ConfigError, match="give what makes one, such as the class"):
+    with pytest.raises(aioraft.ConfigError, match="give a factory, such as the class"):
         Simulation(1, 3, machine, command=[b"1"])

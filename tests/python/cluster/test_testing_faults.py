@@ -29,7 +29,7 @@ def totals(cluster: Cluster[int]) -> list[int]:
     return [total(node) for node in cluster.nodes]
 
 
-async def heard_of(node: aioraft.Node[int], leader: int) -> None:
+async def wait_until_leader_is(node: aioraft.Node[int], leader: int) -> None:
     async for leadership in node.leadership():
         if leadership.leader == leader:
             return
@@ -71,11 +71,11 @@ async def test_only_the_side_with_a_majority_goes_on() -> None:
         assert totals(cluster) == [2] * 5
 
 
-async def test_a_way_that_is_cut_in_one_direction_only() -> None:
+async def test_a_link_that_is_cut_in_one_direction_only() -> None:
     async with Cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         deaf, other = others(cluster, leader)
-        await heard_of(deaf, leader.id)
+        await wait_until_leader_is(deaf, leader.id)
         cluster.cut(leader.id, deaf.id)
         assert await other.propose(b"1") == 1  # pre-vote keeps `deaf` from disrupting the cluster
         assert (await cluster.leader()).id in (leader.id, other.id)
@@ -84,15 +84,16 @@ async def test_a_way_that_is_cut_in_one_direction_only() -> None:
         assert total(deaf) == 1
 
 
-async def test_what_is_delayed_comes_later_and_in_order() -> None:
+async def test_delayed_messages_arrive_later_and_in_order() -> None:
     async with Cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         follower = others(cluster, leader)[0]
-        await heard_of(follower, leader.id)
+        await wait_until_leader_is(follower, leader.id)
         loop = asyncio.get_running_loop()
         cluster.delay(0.05)
         begin = loop.time()
-        await asyncio.gather(*(follower.propose(b"1") for _ in range(20)))
+        results = await asyncio.gather(*(follower.propose(b"1") for _ in range(20)))
+        assert results == list(range(1, 21))
         # At least two delays: to the leader and back.
         assert loop.time() - begin >= 0.1
         cluster.heal()
@@ -100,7 +101,7 @@ async def test_what_is_delayed_comes_later_and_in_order() -> None:
         assert totals(cluster) == [20] * 3
 
 
-async def test_what_is_lost_is_sent_again_and_applied_once() -> None:
+async def test_dropped_messages_are_sent_again_and_commands_are_applied_once() -> None:
     async with Cluster(3, Adder, seed=3) as cluster:
         assert cluster.seed == 3
         await cluster.leader()
@@ -144,7 +145,7 @@ async def test_all_crash_at_once_and_come_back(tmp_path: pathlib.Path) -> None:
         assert await cluster.nodes[2].propose(b"1", timeout=DEADLINE) == 51
 
 
-async def test_an_application_that_hangs_keeps_its_leader() -> None:
+async def test_a_leader_stays_leader_while_its_event_loop_is_paused() -> None:
     config = dataclasses.replace(TEST_CONFIG, election_timeout=1.0)  # a busy machine may stall all nodes briefly
     async with Cluster(3, Adder, config=config) as cluster:
         leader = await cluster.leader()
@@ -164,7 +165,7 @@ async def test_an_application_that_hangs_keeps_its_leader() -> None:
         assert leader.status().term == term
 
 
-async def test_what_cannot_be_done_is_said() -> None:
+async def test_invalid_faults_are_refused() -> None:
     async with Cluster(1, Adder) as cluster:
         for fault in (cluster.isolate, lambda n: cluster.cut(1, n), lambda n: cluster.partition([n])):
             with pytest.raises(ValueError, match="has the nodes 1"):

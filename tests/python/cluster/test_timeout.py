@@ -43,7 +43,7 @@ def leaderless(**settings: Any) -> aioraft.Node[int]:
     )
 
 
-async def test_milliseconds_are_questioned_where_they_are_said() -> None:
+async def test_a_timeout_that_looks_like_milliseconds_warns_at_the_call_site() -> None:
     async with Cluster(1, Adder) as cluster:
         with pytest.warns(UserWarning, match="^timeout = 5000 means 5000 seconds: write 5 if") as found:
             assert await cluster.nodes[0].propose(b"1", timeout=5000) == 1
@@ -98,7 +98,7 @@ async def test_the_default_can_be_passed_on() -> None:
 
 @pytest.mark.parametrize("bad", ["1", b"1", True, -1, -0.5, float("nan"), float("-inf"), -(10**400), [1]], ids=repr)
 @pytest.mark.parametrize("name", CALLS)
-async def test_what_is_no_number_of_seconds_is_refused(name: str, bad: Any) -> None:
+async def test_an_invalid_timeout_is_refused(name: str, bad: Any) -> None:
     call, _ = CALLS[name]
     async with leaderless() as node:
         with pytest.raises(aioraft.ConfigError, match=r"^timeout = .*: it must be a number of seconds, 0 or more"):
@@ -107,7 +107,7 @@ async def test_what_is_no_number_of_seconds_is_refused(name: str, bad: Any) -> N
 
 @pytest.mark.parametrize("long", [float("inf"), 10**400, 1e300], ids=["inf", "10**400", "1e300"])
 @pytest.mark.parametrize("name", CALLS)
-async def test_as_long_as_one_likes(name: str, long: float) -> None:
+async def test_huge_and_infinite_timeouts_are_accepted(name: str, long: float) -> None:
     call, _ = CALLS[name]
     async with Cluster(1, Adder) as cluster:
         await call(cluster.nodes[0], timeout=long)
@@ -122,7 +122,7 @@ async def test_the_documented_function_passes_a_timeout_on() -> None:
         assert await names["put"](cluster.nodes[0], "1", timeout=10) == 2
 
 
-async def test_a_known_leader_needs_no_time() -> None:
+async def test_wait_for_leader_returns_a_known_leader_with_a_timeout_of_zero() -> None:
     async with Cluster(1, Adder) as cluster:
         leader = await cluster.leader()
         assert (await leader.wait_for_leader(timeout=0)).leader == leader.id

@@ -36,14 +36,14 @@ class Ticks:
         self.missed = missed
         self.ttl = ttl
         self.queue: asyncio.Queue[tuple[int, Tick]] = asyncio.Queue()
-        self.is_held = False
+        self.body_hangs = False
         """If true, the body of a tick never finishes."""
 
     async def run(self, node: aioraft.Node[int]) -> None:
         async for tick in node.every(INTERVAL_S, name="beat", missed=self.missed, ttl=self.ttl):
             async with tick:
                 self.queue.put_nowait((node.id, tick))
-                if self.is_held:
+                if self.body_hangs:
                     await for_ever()
 
     async def next(self) -> tuple[int, Tick]:
@@ -67,10 +67,12 @@ async def test_one_node_ticks_at_each_interval(raft_cluster: RaftCluster) -> Non
 
 
 @pytest.mark.parametrize("missed", ["run", "skip"])
-async def test_another_one_goes_on_when_a_node_closes_at_work(raft_cluster: RaftCluster, missed: Missed) -> None:
+async def test_another_node_takes_over_when_a_node_closes_during_a_tick(
+    raft_cluster: RaftCluster, missed: Missed
+) -> None:
     ticks = Ticks(missed)
     async with raft_cluster(3, Adder) as cluster, beside(*map(ticks.run, cluster.nodes)):
-        ticks.is_held = True
+        ticks.body_hangs = True
         number, last = await ticks.next()
         await cluster.nodes[number - 1].aclose()
         other, tick = await ticks.next()
@@ -82,7 +84,7 @@ async def test_another_one_goes_on_when_a_node_closes_at_work(raft_cluster: Raft
             assert tick.scheduled > last.scheduled
 
 
-async def test_what_was_missed_is_made_up_for_or_left_out(raft_cluster: RaftCluster) -> None:
+async def test_missed_ticks_are_run_or_skipped(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         missed: Missed
@@ -96,7 +98,7 @@ async def test_what_was_missed_is_made_up_for_or_left_out(raft_cluster: RaftClus
                 async with await anext(timer) as tick:
                     later.append(tick)
             found = steps([first, *later])
-            assert found == [1, 1, 1] if missed == "run" else found[0] >= 4  # more where the machine is busy
+            assert found == [1, 1, 1] if missed == "run" else found[0] >= 4  # a busy machine may skip more
 
 
 async def test_a_loop_that_was_left_does_not_keep_the_timer(raft_cluster: RaftCluster) -> None:
@@ -115,7 +117,7 @@ async def test_a_loop_that_was_left_does_not_keep_the_timer(raft_cluster: RaftCl
                 await tick.__aenter__()
 
 
-async def test_a_loop_that_was_left_by_break_has_lost_nothing(
+async def test_leaving_the_loop_does_not_count_as_a_lost_lock(
     raft_cluster: RaftCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def once(node: aioraft.Node[int]) -> int:
@@ -158,7 +160,7 @@ async def test_a_tick_is_done_when_its_work_raised_and_not_when_it_was_cancelled
         assert (second.token == first.token) is (error is asyncio.CancelledError)
 
 
-async def test_whoever_has_lost_a_tick_does_not_finish_it(raft_cluster: RaftCluster) -> None:
+async def test_a_lost_tick_is_not_marked_done_and_runs_again(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         timer = cluster.nodes[0].every(INTERVAL_S, name="beat", missed="run", ttl=0.3)
         async with await anext(timer) as first:
@@ -170,9 +172,9 @@ async def test_whoever_has_lost_a_tick_does_not_finish_it(raft_cluster: RaftClus
             assert steps([first, later]) == [1]
 
 
-async def test_who_is_cut_off_at_work_is_cancelled_and_stands_in_line_again(raft_cluster: RaftCluster) -> None:
+async def test_a_node_isolated_during_a_tick_is_cancelled_and_queues_again(raft_cluster: RaftCluster) -> None:
     ticks = Ticks("run", ttl=0.5)
-    ticks.is_held = True
+    ticks.body_hangs = True
     async with raft_cluster(3, Adder) as cluster, beside(*map(ticks.run, cluster.nodes[:2])):
         number, first = await ticks.next()
         cluster.isolate(number)
@@ -201,7 +203,7 @@ async def test_a_timer_ends_with_its_node_and_is_for_one_task(raft_cluster: Raft
             node.every(1, name="beat")
 
 
-async def test_what_is_wrong_is_said_at_once(raft_cluster: RaftCluster) -> None:
+async def test_invalid_arguments_are_refused_at_once(raft_cluster: RaftCluster) -> None:
     wrong: dict[str, dict[str, Any]] = {
         "interval = 0:": {"interval": 0},
         "missed = 'never'": {"missed": "never"},
@@ -267,7 +269,7 @@ class Date:
         return self.true_ns() + round(self.ahead_s * 1e9)
 
 
-async def test_cron_goes_on_when_a_date_that_was_ahead_is_set_right_and_runs_nothing_twice(
+async def test_cron_continues_after_a_fast_clock_is_corrected_and_runs_nothing_twice(
     raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def run(node: aioraft.Node[int]) -> None:
@@ -304,7 +306,9 @@ async def test_cron_goes_on_when_a_date_that_was_ahead_is_set_right_and_runs_not
         assert len(set(worked)) == len(worked)
 
 
-async def test_cron_goes_by_the_date_of_most_nodes(raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cron_follows_the_clock_of_the_majority(
+    raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     date = Date(monkeypatch)
     date.ahead_s = DAY_S
     monkeypatch.setattr(Claims, "clock_ahead_ns", lambda _: DAY_S * 10**9)

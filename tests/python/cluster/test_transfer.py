@@ -47,7 +47,7 @@ async def test_leadership_goes_to_the_node_that_is_named(raft_cluster: RaftClust
         await cluster.wait_agreement()
 
 
-async def test_without_a_name_it_goes_to_another_node(raft_cluster: RaftCluster) -> None:
+async def test_without_a_target_leadership_goes_to_another_node(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         leader = await cluster.leader()
         assert await leader.transfer_leader() in {1, 2, 3} - {leader.id}
@@ -74,7 +74,7 @@ async def test_a_call_that_cannot_succeed_says_what_to_do(raft_cluster: RaftClus
         await leader.transfer_leader()
 
 
-async def test_a_target_that_hangs_costs_an_error_and_the_leader_leads_on(raft_cluster: RaftCluster) -> None:
+async def test_a_transfer_to_an_unresponsive_node_fails_and_proposals_still_commit(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         to = leader.id % 3 + 1
@@ -107,7 +107,7 @@ async def test_cancelling_stops_the_waiting_and_not_the_transfer(raft_cluster: R
 # When the leader closes
 
 
-async def test_a_leader_that_closes_hands_over_first(raft_cluster: RaftCluster) -> None:
+async def test_a_closing_leader_transfers_leadership_first(raft_cluster: RaftCluster) -> None:
     config = aioraft.Config(close_timeout=30.0, election_timeout=60.0)  # rules out an election by timeout
     async with raft_cluster(3, Adder, config=config) as cluster:
         leader = await cluster.leader()
@@ -121,7 +121,7 @@ async def test_a_leader_that_closes_hands_over_first(raft_cluster: RaftCluster) 
         assert await others[1].propose(b"1") == 106
 
 
-async def test_a_leader_that_nobody_can_replace_closes_all_the_same(raft_cluster: RaftCluster) -> None:
+async def test_an_isolated_leader_closes_although_it_cannot_transfer_leadership(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=aioraft.Config(close_timeout=1.0)) as cluster:
         leader = await cluster.leader()
         cluster.isolate(leader.id)
@@ -132,14 +132,14 @@ async def test_a_leader_that_nobody_can_replace_closes_all_the_same(raft_cluster
         cluster.heal()
 
 
-async def test_a_rolling_restart_holds_nobody_up(tmp_path: pathlib.Path) -> None:
+async def test_a_rolling_restart_causes_only_short_pauses(tmp_path: pathlib.Path) -> None:
     seed = make_random().randrange(10**9)
     async with three_of_kind(SteadyProcesses, tmp_path, seed, **DEFAULTS) as processes:
         await processes.ask(processes.all, "load", in_flight=IN_FLIGHT)
         await processes.more(processes.all, 1000)
         # The leader first, then the nodes in order, which may include the leader again.
         for one in [await processes.leader(), *processes.all][: rounds(2, nightly=4)]:
-            pause_s, stall_s = await restarted(processes, one)
+            pause_s, stall_s = await restart_and_measure(processes, one)
             sys.stdout.write(
                 f"node {one.number}: no answer for {1e3 * pause_s:.0f} ms, stalls of {1e3 * stall_s:.0f} ms\n"
             )
@@ -149,11 +149,11 @@ async def test_a_rolling_restart_holds_nobody_up(tmp_path: pathlib.Path) -> None
         await processes.assert_counted_once()
 
 
-async def restarted(processes: Processes, one: Process) -> tuple[float, float]:
-    """Close a node and start it again.
+async def restart_and_measure(processes: Processes, one: Process) -> tuple[float, float]:
+    """Close node `one` and start it again.
 
-    Return the longest pause between answers on the two other nodes until it has caught up, and the longest stall that
-    their machine caused.
+    Return two durations, measured on the two other nodes until `one` has caught up: the longest pause between answers,
+    and the longest stall that the machine caused.
     """
     others = [process for process in processes.all if process is not one]
     await processes.ask(others, "pauses")

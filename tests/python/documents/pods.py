@@ -1,6 +1,6 @@
 """Pods without Kubernetes: processes that run examples/kubernetes/app.py as its manifest says.
 
-Each start of a pod has an address of its own on loopback, behind the pod's name, which is resolved anew each time (see
+Each start of a pod gets a new loopback address. The pod's name always resolves to its current address (see
 `names_shim.c`).
 """
 
@@ -26,7 +26,7 @@ from disks import compile_shim
 from processes import DEADLINE_S, FAULT
 
 EXAMPLE = pathlib.Path(__file__).parents[3] / "examples" / "kubernetes"
-CLOUDY = re.compile(r" (WARNING|ERROR|CRITICAL) ")
+WARNING_OR_ERROR = re.compile(r" (WARNING|ERROR|CRITICAL) ")
 
 
 def manifests(file: str) -> list[dict[str, Any]]:
@@ -51,7 +51,7 @@ class Pod:
         self._process: asyncio.subprocess.Process | None = None
 
     async def start(self) -> None:
-        """Run it, at an address that it never had before."""
+        """Start the pod's process at a new address."""
         assert self._process is None
         self.ip = next(self._pods.addresses)
         self.volume.mkdir(exist_ok=True)
@@ -63,7 +63,7 @@ class Pod:
             )
 
     async def wait_ready(self) -> None:
-        """Probe it as the manifest says until it is ready."""
+        """Call the manifest's readiness probe until the pod is ready."""
         path = self._pods.container["readinessProbe"]["httpGet"]["path"]
         async with asyncio.timeout(DEADLINE_S):
             while await self.probe(path) != 200:
@@ -99,7 +99,7 @@ class Pod:
         self._process = None
 
     async def stopped(self) -> int:
-        """Wait until it has ended by itself; return its exit status."""
+        """Wait until the pod's process exits by itself, and return its exit status."""
         assert self._process is not None
         self.is_ready = False
         status = await asyncio.wait_for(self._process.wait(), DEADLINE_S)
@@ -107,7 +107,7 @@ class Pod:
         return status
 
     def check(self) -> None:
-        """Raise if it has ended by itself."""
+        """Raise if the pod's process has exited by itself."""
         if self._process is not None and self._process.returncode is not None:
             raise AssertionError(f"{self.name} ended with {self._process.returncode}; {self._tail()}")
 
@@ -119,10 +119,10 @@ class Pod:
     def is_running(self) -> bool:
         return self._process is not None
 
-    def cloudy(self) -> list[str]:
+    def warnings_and_errors(self) -> list[str]:
         """Return the warnings and errors in the pod's log."""
         lines = self.log.read_text(errors="replace").splitlines()
-        return [line for line in lines if CLOUDY.search(line) or FAULT.search(line)]
+        return [line for line in lines if WARNING_OR_ERROR.search(line) or FAULT.search(line)]
 
     async def members(self) -> dict[int, dict[str, Any]]:
         """Return the cluster's members, as this pod knows them."""

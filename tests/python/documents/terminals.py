@@ -71,7 +71,7 @@ async def running_three(
 
 
 async def start(command: str, number: int, folder: pathlib.Path) -> asyncio.subprocess.Process:
-    """Run the command, for one of the three."""
+    """Run node 1's command as node `number`."""
     python, script, one = shlex.split(command)
     assert (pathlib.Path(python).name, one) == ("python", "1")
     return await asyncio.create_subprocess_exec(
@@ -86,7 +86,7 @@ async def start(command: str, number: int, folder: pathlib.Path) -> asyncio.subp
 
 
 async def read(process: asyncio.subprocess.Process, count: int) -> list[str]:
-    """Read the next lines."""
+    """Read the next `count` lines of the process's output."""
     assert process.stdout is not None
     lines: list[str] = []
     async with asyncio.timeout(DEADLINE_S):

@@ -19,7 +19,7 @@ COMMAND = "python examples/chat.py 1"
 
 
 @contextlib.asynccontextmanager
-async def chatting(folder: pathlib.Path, urls: dict[int, str]) -> AsyncIterator[list[asyncio.subprocess.Process]]:
+async def running_chat(folder: pathlib.Path, urls: dict[int, str]) -> AsyncIterator[list[asyncio.subprocess.Process]]:
     """Run the example three times, with web servers at these URLs. Processes that are not killed must exit cleanly."""
     program = CHAT
     with reserved_addresses(3) as members:
@@ -51,7 +51,7 @@ async def test_rooms_survive_a_killed_process(tmp_path: pathlib.Path) -> None:
         addresses = stack.enter_context(reserved_addresses(3))
         urls = {number: f"http://{address}" for number, address in addresses.items()}
         session = await stack.enter_async_context(ClientSession(timeout=ClientTimeout(DEADLINE_S)))
-        first, *_ = await stack.enter_async_context(chatting(tmp_path, urls))
+        first, *_ = await stack.enter_async_context(running_chat(tmp_path, urls))
 
         async def say(node: int, room: str, text: str) -> int:
             async with session.post(f"{urls[node]}/{room}", data={"author": f"user {node}", "text": text}) as response:

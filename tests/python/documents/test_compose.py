@@ -11,7 +11,7 @@ from documents import ROOT
 FOLDER = ROOT / "examples" / "compose"
 
 
-def test_each_service_is_a_node_of_the_file() -> None:
+def test_each_compose_service_matches_a_member_in_node_toml() -> None:
     services = yaml.safe_load((FOLDER / "compose.yaml").read_text())["services"]
     text = (FOLDER / "node.toml").read_text()
     entrypoint = next(
@@ -35,7 +35,7 @@ def test_each_service_is_a_node_of_the_file() -> None:
     assert len(volumes) == len(settings.node["members"]) == 3
 
 
-def test_they_run_with_as_little_as_they_need() -> None:
+def test_the_containers_run_with_least_privilege() -> None:
     for service in yaml.safe_load((FOLDER / "compose.yaml").read_text())["services"].values():
         user, _, group = service["user"].partition(":")
         assert f"USER {user}:{group}" in (FOLDER / "Dockerfile").read_text()

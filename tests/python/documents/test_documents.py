@@ -88,7 +88,7 @@ ONLY_CHECKED: tuple[tuple[str, Callable[[str], None], str], ...] = (
 )
 """Commands that no document's test runs: their prefix, the check made instead, and why they are not run."""
 
-PICTURES = ("", "text")
+OUTPUT_LANGUAGES = ("", "text")
 """The languages of fences that hold only output or diagrams. Lines between `$` commands are output too."""
 
 
@@ -102,7 +102,7 @@ def shown(document: str) -> list[tuple[str, str]]:
 @pytest.mark.parametrize("document", DOCUMENTS)
 def test_every_block_is_run_or_checked(document: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for language, block in shown(document):
-        if (document, language) in RUN_ELSEWHERE or language in PICTURES or language == "{eval-rst}":
+        if (document, language) in RUN_ELSEWHERE or language in OUTPUT_LANGUAGES or language == "{eval-rst}":
             continue
         if language == "yaml":
             assert list(yaml.safe_load_all(block)), block
@@ -129,8 +129,11 @@ def commands_in(block: str) -> list[str]:
 
 
 @pytest.mark.nightly  # `make verify` runs it too, with the other mypy checks
-def test_the_programs_hold_their_types(tmp_path: pathlib.Path) -> None:
-    """One mypy run checks all programs, to save time. The tutorial's import each other, and have their own test."""
+def test_the_programs_in_the_documents_pass_mypy(tmp_path: pathlib.Path) -> None:
+    """One mypy run checks all programs, to save time.
+
+    The tutorial's programs import each other, so they have their own test.
+    """
     programs: dict[str, str] = {}
     for document, language in RUN_ELSEWHERE:
         if language == "python" and document not in ("docs/tutorial.md", "docs/kubernetes.md"):
@@ -139,7 +142,7 @@ def test_the_programs_hold_their_types(tmp_path: pathlib.Path) -> None:
     check_programs(programs, tmp_path)
 
 
-def test_make_targets_and_extras_that_texts_name_are_there() -> None:
+def test_make_targets_and_extras_named_in_documents_exist() -> None:
     texts = "\n".join((ROOT / document).read_text() for document in DOCUMENTS)
     for target in set(re.findall(r"`make ([a-z-]+)", texts)):
         make_target(f"make {target}")
@@ -148,7 +151,7 @@ def test_make_targets_and_extras_that_texts_name_are_there() -> None:
 
 
 def test_every_page_installs_in_the_same_way() -> None:
-    """From a clone, from a wheel that was built there, or from git: there is no release yet."""
+    """There is no release yet, so a page installs from a clone, from a wheel built in a clone, or from git."""
     ways = [
         r"'(\.|\.\./aioraft)\[[\w,]+\]'",
         r"aioraft-\*\.whl 'aioraft\[\w+\]'",
@@ -159,7 +162,7 @@ def test_every_page_installs_in_the_same_way() -> None:
             assert re.match(f"pip install ({'|'.join(ways)})", command), f"{document}: {command}"
 
 
-def test_the_tests_that_the_rules_name_are_there() -> None:
+def test_the_tests_that_the_rules_name_exist() -> None:
     sources = (*ROOT.glob("src/**/*.rs"), *ROOT.glob("tests/**/*.py"))
     known = {name for path in sources for name in re.findall(r"(?:fn|def) (\w+)", path.read_text())}
     text = (ROOT / "docs/internals.md").read_text()

@@ -30,7 +30,7 @@ EXAMPLES = pathlib.Path(__file__).parents[3] / "examples"
 
 @contextlib.asynccontextmanager
 async def http_replicas(data_dir: pathlib.Path) -> AsyncIterator[list[str]]:
-    """Three replicas of the key-value service; their base URLs."""
+    """Run three replicas of the key-value service, and yield their base URLs."""
     sockets = [socket.socket() for _ in range(3)]
     for one in sockets:
         one.bind(("127.0.0.1", 0))
@@ -76,13 +76,13 @@ async def test_three_counters_count_together(tmp_path: pathlib.Path) -> None:
     command = "python examples/counter.py 1"
     assert f"`{command}`" in program
     async with running_three(command, program, tmp_path) as processes:
-        told = await asyncio.gather(*(read(process, 2) for process in processes))
-    counts = [int(line) for lines in told for line in lines]
+        outputs = await asyncio.gather(*(read(process, 2) for process in processes))
+    counts = [int(line) for lines in outputs for line in lines]
     assert len(set(counts)) == 6  # no two calls got the same number
 
 
 @pytest.mark.asyncio
-async def test_what_a_killed_worker_had_is_done_by_another(tmp_path: pathlib.Path) -> None:
+async def test_a_killed_workers_job_is_done_by_another_worker(tmp_path: pathlib.Path) -> None:
     with reserved_ports(3) as first:
         await work_through_jobs(tmp_path, first - 1)
 
@@ -174,7 +174,7 @@ def run_demo(folder: pathlib.Path, *arguments: str, given: str = "") -> subproce
     )
 
 
-def test_the_demo_agrees_on_what_it_was_given(tmp_path: pathlib.Path) -> None:
+def test_the_demos_replicas_agree_on_the_input(tmp_path: pathlib.Path) -> None:
     text = "".join(f"line {number} of {number % 7}\n" for number in range(3000))
     demo = run_demo(tmp_path, "--input", "-", "--out", "states", given=text)
     assert demo.returncode == 0, demo.stderr
@@ -198,7 +198,7 @@ def test_the_demo_agrees_on_what_it_was_given(tmp_path: pathlib.Path) -> None:
         (("--out", "file/below"), "Not a directory"),
     ],
 )
-def test_the_demo_says_what_is_wrong_and_leaves_nothing(
+def test_the_demo_reports_bad_arguments_and_leaves_no_files(
     tmp_path: pathlib.Path, arguments: tuple[str, ...], says: str
 ) -> None:
     (tmp_path / "file").touch()
@@ -209,7 +209,7 @@ def test_the_demo_says_what_is_wrong_and_leaves_nothing(
     assert [path.name for path in tmp_path.iterdir()] == ["file"]
 
 
-def test_the_demo_takes_a_single_line_of_anything(tmp_path: pathlib.Path) -> None:
+def test_the_demo_accepts_a_single_line_of_binary_data(tmp_path: pathlib.Path) -> None:
     (tmp_path / "input").write_bytes(b"\xff\x00 one")
     demo = run_demo(tmp_path, "--input", "input")
     assert demo.returncode == 0, demo.stderr
@@ -302,7 +302,7 @@ def processes_in(folder: pathlib.Path) -> list[str]:
     """Return the ids of the processes whose working directory is `folder`."""
     found = []
     for process in pathlib.Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):  # it has just ended, or is another user's
+        with contextlib.suppress(OSError):  # the process has just ended, or belongs to another user
             if (process / "cwd").readlink() == folder and "zombie" not in (process / "status").read_text():
                 found.append(process.name)
     return found

@@ -30,7 +30,7 @@ async def test_the_program(tmp_path: pathlib.Path) -> None:
     assert (process.returncode, output.decode()) == (0, f"{said}\n"), errors.decode()
 
 
-def test_the_tables_name_what_there_is() -> None:
+def test_the_methods_in_the_tables_exist() -> None:
     named = re.findall(r"^\| (`.+?) \| ", TEXT, re.MULTILINE)
     methods = {
         method for cell in named for method in re.findall(r"`(?:ann\.|await carts\.)?([a-z_]+)(?:\(name\))?`", cell)

@@ -1,6 +1,6 @@
-"""The example for Kubernetes: its manifests follow the schemas, and its pods do what they promise.
+"""The example for Kubernetes: its manifests follow the schemas, and its pods behave as documented.
 
-The pods are processes that run the example's program with what the manifest says, under addresses that change.
+The pods are processes that run the example's program with the manifest's environment. Each start has a new address.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def test_the_manifests_follow_the_schemas(file: str, version: str) -> None:
         kubernetes_validate.validate(manifest, version, strict=True)
 
 
-def test_the_schemas_find_what_is_wrong() -> None:
+def test_the_schemas_reject_a_misspelled_key() -> None:
     wrong = stateful_set()
     wrong["spec"]["podManagmentPolicy"] = wrong["spec"].pop("podManagementPolicy")
     with pytest.raises(kubernetes_validate.ValidationError):
@@ -52,7 +52,7 @@ def test_the_schemas_find_what_is_wrong() -> None:
 
 
 def test_the_pods_pass_the_security_level_restricted() -> None:
-    """As Kubernetes' Pod Security Standards define it, as far as the manifest says anything about it."""
+    """Checks the manifest's fields against the level "restricted" of Kubernetes' Pod Security Standards."""
     pod = stateful_set()["spec"]["template"]["spec"]
     assert not pod.keys() & {"hostNetwork", "hostPID", "hostIPC", "initContainers"}
     assert all(volume.keys() == {"name", "emptyDir"} for volume in pod["volumes"])
@@ -99,13 +99,13 @@ def test_the_manifests_fit_each_other() -> None:
     assert [port["port"] for port in to_all["ports"]] == [ports["http"]]
 
 
-def test_the_document_shows_what_the_program_has() -> None:
+def test_the_documents_snippet_is_part_of_the_program() -> None:
     (shown,) = blocks("docs/kubernetes.md", "python")
     program = (ROOT / "examples/kubernetes/app.py").read_text()
     assert textwrap.indent(shown, "    ").replace("aioraft.Node", "return aioraft.Node") in program
 
 
-def test_the_program_runs_with_a_manifest_that_has_no_place_for_operators() -> None:
+def test_the_admin_address_defaults_to_loopback() -> None:
     """The first released manifest does not set `ADMIN_LISTEN`."""
     admin_address = runpy.run_path(str(ROOT / "examples/kubernetes/app.py"))["admin_address"]
     assert admin_address({}) == ("127.0.0.1", 9400)
@@ -147,17 +147,17 @@ class Clients:
         self.written: dict[str, str] = {}
         self.failed: list[str] = []
         self._pods = pods
-        self._is_over = False
+        self._should_stop = False
 
     @contextlib.asynccontextmanager
-    async def at_work(self, count: int) -> AsyncIterator[None]:
+    async def writing(self, count: int) -> AsyncIterator[None]:
         async with asyncio.TaskGroup() as tasks:
             for client in range(count):
                 tasks.create_task(self._work(client))
             yield
-            self._is_over = True
+            self._should_stop = True
 
-    async def more(self, count: int) -> None:
+    async def wait_for_writes(self, count: int) -> None:
         """Wait for `count` more answered writes."""
         goal = len(self.written) + count
         async with asyncio.timeout(DEADLINE_S):
@@ -166,7 +166,7 @@ class Clients:
 
     async def _work(self, client: int) -> None:
         number = 0
-        while not self._is_over:
+        while not self._should_stop:
             ready = self._pods.ready
             pod = ready[number % len(ready)]
             key, value = f"{client}.{number}", f"value {number}"
@@ -214,32 +214,32 @@ def id_of(name: str, members: dict[int, dict[str, Any]]) -> int:
 def warned(pods: Pods) -> dict[str, list[str]]:
     """Return the unexpected warnings in the pods' logs."""
     found = {
-        pod.name: [line for line in pod.cloudy() if not EXPECTED.search(line)]
+        pod.name: [line for line in pod.warnings_and_errors() if not EXPECTED.search(line)]
         for pod in map(pods.__getitem__, range(4))
     }
     return {name: lines for name, lines in found.items() if lines}
 
 
 @pytest.mark.asyncio
-async def test_the_pods_found_grow_restart_and_lose_a_volume(pods: Pods) -> None:
+async def test_the_pods_form_a_cluster_scale_up_restart_and_lose_a_volume(pods: Pods) -> None:
     await pods.scale(3)
     members = await settled(pods[0], votes(3))
     assert sorted(members) == [1, 2, 3]
     clients = Clients(pods)
-    async with clients.at_work(3):
-        await clients.more(50)
+    async with clients.writing(3):
+        await clients.wait_for_writes(50)
         await pods.scale(4)
         members = await settled(pods[0], votes(4))
-        # A rolling update: the highest first, each at another address, the next one when it is ready.
+        # A rolling update: restart one pod at a time, highest ordinal first. Each gets a new address.
         for ordinal in reversed(range(4)):
-            await clients.more(20)
+            await clients.wait_for_writes(20)
             before = pods[ordinal].ip
             await pods[ordinal].end()
             await pods[ordinal].start()
             await pods[ordinal].wait_ready()
             assert pods[ordinal].ip != before
         assert sorted(await settled(pods[0], votes(4))) == sorted(members), "nobody became somebody else"
-        await clients.more(50)
+        await clients.wait_for_writes(50)
     await clients.check()
     assert warned(pods) == {}
 
@@ -292,7 +292,7 @@ async def test_a_rolling_update_beside_a_pod_that_is_not_ready_stops_writes_and_
 
 
 @pytest.mark.asyncio
-async def test_a_pod_is_told_to_end_while_it_waits_for_the_others(pods: Pods) -> None:
+async def test_sigterm_ends_a_pod_that_waits_for_the_others(pods: Pods) -> None:
     await pods[0].start()
     async with asyncio.timeout(DEADLINE_S):
         while await pods[0].probe("/healthz") != 200:

@@ -44,7 +44,7 @@ async def test_watching_a_node(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.asyncio
-async def test_showing_it_to_prometheus(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_exporting_metrics_to_prometheus(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(prometheus_client, "REGISTRY", prometheus_client.CollectorRegistry(auto_describe=True))
     servers: list[Any] = []
 
@@ -66,7 +66,7 @@ async def test_showing_it_to_prometheus(monkeypatch: pytest.MonkeyPatch) -> None
         thread.join()
 
 
-def test_every_alert_is_about_series_that_there_are() -> None:
+def test_every_alert_uses_series_that_exist() -> None:
     (group,) = yaml.safe_load((ROOT / "examples/prometheus/aioraft.yaml").read_text())["groups"]
     assert len(group["rules"]) >= 8
     for rule in group["rules"]:

@@ -1,4 +1,4 @@
-"""docs/operations.md, walked through as an operator would: every command of it runs."""
+"""docs/operations.md, followed as an operator would: every command on the page is run."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Walk:
         self.reserved = contextlib.ExitStack()
         self.environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
 
-    def here(self, line: str) -> str:
+    def with_free_ports(self, line: str) -> str:
         return re.sub(r"127\.0\.0\.1:(74\d\d)", lambda found: f"127.0.0.1:{self.port(found[1])}", line)
 
     def port(self, name: str) -> int:
@@ -56,9 +56,9 @@ class Walk:
             assert line.startswith("aioraft "), line
             self.command(line.split()[1:])
 
-    def all_of(self, chapter: list[str]) -> None:
+    def run_all(self, chapter: list[str]) -> None:
         for line in chapter:
-            self.do(self.here(line))
+            self.do(self.with_free_ports(line))
 
     def start(self, number: int, arguments: list[str]) -> None:
         self.nodes[number] = subprocess.Popen(
@@ -139,13 +139,13 @@ def for_node(number: int, chapter: list[str]) -> list[str]:
 def three(walk: Walk) -> Walk:
     """Start the three nodes that the page begins with."""
     variables, start = chapters("# Operations")
-    walk.all_of(variables + start)
+    walk.run_all(variables + start)
     return walk
 
 
 def test_a_node_is_replaced(three: Walk) -> None:
     (replace,) = chapters("### Change the members")
-    three.all_of(replace)
+    three.run_all(replace)
     assert [three.add(number, 1) for number in (1, 2, 4)] == [1, 2, 3]
     assert three.nodes[3].wait(DEADLINE) == 0
     assert "was removed" in (three.nodes[3].stdout or sys.stdin).read()
@@ -154,10 +154,10 @@ def test_a_node_is_replaced(three: Walk) -> None:
 def test_a_lost_quorum_is_recovered(three: Walk) -> None:
     assert three.add(3, 5) == 5
     (recover,) = chapters("## When the quorum is lost for good: `aioraft recover DATA_DIR`")
-    three.all_of(recover)
+    three.run_all(recover)
     assert three.add(3, 1) == 6
     (replace,) = chapters("### Change the members")
-    three.all_of([line.replace("1=127.0.0.1:7401 2=127.0.0.1:7402", "3=127.0.0.1:7403") for line in replace[:-1]])
+    three.run_all([line.replace("1=127.0.0.1:7401 2=127.0.0.1:7402", "3=127.0.0.1:7403") for line in replace[:-1]])
     assert three.add(4, 1) == 7
 
 
@@ -165,29 +165,29 @@ def test_a_lost_quorum_is_recovered(three: Walk) -> None:
 def test_everything_is_lost_and_restored(three: Walk) -> None:
     (backup, *lose), restore, grow = chapters("### Everything is lost")
     assert three.add(1, 5) == 5
-    three.all_of([backup])
+    three.run_all([backup])
     assert three.add(3, 6) == 11
-    three.all_of(lose)
-    three.all_of(restore)
+    three.run_all(lose)
+    three.run_all(restore)
     assert three.add(1, 0) == 5  # writes after the backup are lost
-    three.all_of(grow)
-    three.all_of(for_node(3, grow))
+    three.run_all(grow)
+    three.run_all(for_node(3, grow))
     assert [three.add(number, 1) for number in (1, 2, 3)] == [6, 7, 8]
-    three.all_of(["kill -9 node 1"])
+    three.run_all(["kill -9 node 1"])
     assert three.add(2, 1) == 9
 
 
-def test_the_line_of_cron_makes_a_backup(walk: Walk) -> None:
+def test_the_crontab_line_makes_a_backup(walk: Walk) -> None:
     (line,) = re.findall(r"^(?:\S+ ){5}(aioraft backup .*)$", OPERATIONS.read_text(), re.MULTILINE)
     _, (start, *_) = chapters("# Operations")
     alone = start.removesuffix(" 2=127.0.0.1:7402 3=127.0.0.1:7403")
     assert alone != start
-    walk.all_of([alone])
+    walk.run_all([alone])
     line = line.replace("/var/backups", str(walk.path)).replace("127.0.0.1:7400", "127.0.0.1:7401")
     line = line.replace("--cluster shop", "--cluster demo").replace("\\%", "%")  # cron removes this backslash
     assert walk.add(1, 5) == 5
     for _ in range(2):
-        script = f'aioraft() {{ "{sys.executable}" -m aioraft "$@"; }}; {walk.here(line)}'
+        script = f'aioraft() {{ "{sys.executable}" -m aioraft "$@"; }}; {walk.with_free_ports(line)}'
         done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, timeout=DEADLINE, check=False)
         assert (done.returncode, done.stderr) == (0, "")
     (file,) = walk.path.glob("shop-*")
@@ -195,15 +195,15 @@ def test_the_line_of_cron_makes_a_backup(walk: Walk) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_a_rolling_upgrade_and_the_way_back(three: Walk) -> None:
+def test_a_rolling_upgrade_and_a_rollback(three: Walk) -> None:
     ((backup, *upgrade),) = chapters("## Upgrades")
     back = [line.replace("upgraded", "operated") for line in upgrade]
     assert back != upgrade
-    three.all_of([backup])
+    three.run_all([backup])
     total = 0
     for chapter in (upgrade, back, upgrade):
         for restarted in (1, 2, 3):
-            three.all_of(for_node(restarted, chapter))
+            three.run_all(for_node(restarted, chapter))
             total += 1
             assert three.add(restarted, 1) == total, chapter
     assert [three.add(number, "*2") for number in (1, 2, 3)] == [2 * total, 4 * total, 8 * total]

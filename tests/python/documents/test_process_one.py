@@ -55,7 +55,7 @@ def can_isolate() -> bool:
 @pytest.mark.parametrize(
     ("arguments", "directory"), EXAMPLES, ids=lambda value: value[0] if value[0] != "-m" else value[1]
 )
-async def test_sigterm_ends_it_as_process_one(
+async def test_sigterm_ends_an_example_that_runs_as_pid_1(
     arguments: tuple[str, ...], directory: str, tmp_path: pathlib.Path
 ) -> None:
     program = arguments if arguments[0] == "-m" else (str(ROOT / "examples" / arguments[0]), *arguments[1:])

@@ -28,7 +28,7 @@ def test_every_link_and_picture_of_the_readme_leads_to_a_file() -> None:
     assert "ADDRESS" not in text
 
 
-def test_the_project_has_addresses() -> None:
+def test_the_project_metadata_has_urls() -> None:
     project = public_address.project((ROOT / "pyproject.toml").read_text(encoding="utf-8"), ADDRESS, "v1.2.3")
     urls = tomllib.loads(project)["project"]["urls"]
     assert urls["Repository"] == ADDRESS

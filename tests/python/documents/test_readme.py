@@ -39,7 +39,7 @@ def test_its_programs_are_the_examples(name: str, shown: str) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_job_on_one_of_three_goes_on_when_that_ends(tmp_path: pathlib.Path) -> None:
+async def test_another_process_takes_over_the_job_when_its_process_ends(tmp_path: pathlib.Path) -> None:
     async with running("README.md", REPORT, "examples/one_of_three.py", tmp_path) as processes:
         reading = {asyncio.create_task(read(process, 2)): process for process in processes}
         for _ in range(2):  # the third one alone is no majority
@@ -68,7 +68,7 @@ def test_its_figures_are_those_that_were_measured() -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the README asks its service with curl")
-async def test_three_terminals_a_price_and_a_dashboard(tmp_path: pathlib.Path) -> None:
+async def test_the_shop_example_serves_a_price_and_the_dashboard(tmp_path: pathlib.Path) -> None:
     with reserved_addresses(3) as web:
         ports = {number: int(address.rpartition(":")[2]) for number, address in web.items()}
         program = SHOP.replace("port=8080 + number", f"port={ports}[number]")

@@ -49,7 +49,7 @@ async def test_what_becomes_of_a_report_when_the_node_that_writes_it_is_killed(t
 
 
 @pytest.mark.asyncio
-async def test_apscheduler_runs_on_one_node_and_goes_on_on_another(raft_cluster: RaftCluster) -> None:
+async def test_apscheduler_runs_on_one_node_and_fails_over_to_another(raft_cluster: RaftCluster) -> None:
     cleaned: asyncio.Queue[int] = asyncio.Queue()
 
     async def schedule(node: aioraft.Node[int]) -> None:
@@ -70,7 +70,7 @@ async def test_apscheduler_runs_on_one_node_and_goes_on_on_another(raft_cluster:
         assert await cleaned.get() != first
 
 
-def test_the_tables_name_what_is_there() -> None:
+def test_the_calls_in_the_tables_are_valid() -> None:
     """The calls in the tables' aioraft column are valid as written."""
     text = (ROOT / "docs/recipes.md").read_text(encoding="utf-8")
     cells = re.findall(r"^\| .+? \| (.*?) ?\| .*\|$", text[text.index("## From ") :], re.MULTILINE)

@@ -68,7 +68,7 @@ def test_the_program_uses_the_same_keys(served: list[Served], capsys: pytest.Cap
     assert "'colour': 'green'" in capsys.readouterr().out
 
 
-def test_the_environment_is_a_whole_node() -> None:
+def test_environment_variables_alone_configure_a_node() -> None:
     [variables] = blocks(DOCUMENT, "ini")
     environment = dict(line.split("=", 1) for line in variables.splitlines())
     assert lists_members_or_seeds(environment)

@@ -25,7 +25,7 @@ class Stock(aioraft.Replicated):
 class BlockingStock(aioraft.sync.Blocking, Stock): ...
 
 
-def test_a_replicated_class_of_ones_own() -> None:
+def test_a_user_defined_replicated_class() -> None:
     with (
         reserved_addresses(1) as members,
         aioraft.sync.Node(id=1, members=members, data_dir=None, objects={"stock": Stock()}, config=TEST_CONFIG) as node,

@@ -29,7 +29,7 @@ def service() -> configparser.SectionProxy:
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed here")
-def test_systemd_takes_the_unit(tmp_path: pathlib.Path) -> None:
+def test_systemd_accepts_the_unit(tmp_path: pathlib.Path) -> None:
     text = UNIT.read_text()
     program = service()["ExecStart"].split()[0]
     for name, changed, is_right in (
@@ -43,13 +43,13 @@ def test_systemd_takes_the_unit(tmp_path: pathlib.Path) -> None:
         assert (said == []) == is_right, done
 
 
-def test_it_is_not_started_again_in_vain() -> None:
+def test_a_usage_error_or_a_removal_prevents_a_restart() -> None:
     unit = service()
     assert unit["Restart"] == "on-failure"
     assert set(map(int, unit["RestartPreventExitStatus"].split())) == {Status.USAGE, Status.REMOVED}
 
 
-def test_it_has_time_to_end() -> None:
+def test_the_stop_timeout_allows_a_clean_shutdown() -> None:
     assert int(service()["TimeoutStopSec"]) > 2 * (DRAIN_S + aioraft.Config().close_timeout)
 
 
@@ -73,7 +73,7 @@ def test_the_document_installs_what_the_unit_needs(tmp_path: pathlib.Path) -> No
     ]
 
 
-def test_the_command_and_its_file_fit() -> None:
+def test_the_units_command_matches_its_configuration_file() -> None:
     _, command, *arguments = service()["ExecStart"].replace("%l", "app-2").split()
     assert command == _serve.COMMANDS[0].name
     assert arguments == ["--config", "/etc/aioraft/node.toml", "--name", "app-2"]

@@ -37,7 +37,7 @@ def folder(tmp_path: pathlib.Path) -> pathlib.Path:
 
 
 @pytest.mark.nightly  # `make verify` runs it too, with the other mypy checks
-def test_its_programs_hold_their_types(tmp_path: pathlib.Path) -> None:
+def test_the_programs_in_the_tutorial_pass_mypy(tmp_path: pathlib.Path) -> None:
     check_programs(FILES, tmp_path)
 
 
@@ -64,7 +64,7 @@ def test_it_can_be_followed_in_one_terminal(folder: pathlib.Path) -> None:
         (folder / "service.py").write_text(here(SERVICE).replace("port=8080 + number", f"port={ports}[number]"))
         python = f'python() {{ exec {shlex.quote(sys.executable)} "$@"; }}\n'
         said = paste(python + here("".join(SERVING)), folder)
-    # The servers print in the same terminal where they run, and may interrupt each other's lines.
+    # The servers share one terminal, so their start-up lines may be interleaved.
     answers = re.sub(r"=+ Running on \S+ =+|\(Press [^)]*\)", "", said)
     assert [line for line in answers.splitlines() if line] == ["ready", *SAID.splitlines()]
 

@@ -43,14 +43,14 @@ async def running(
         yield process
     finally:
         if process.returncode is None:
-            # Ctrl-C reaches the workers of gunicorn through their terminal, and here there is none.
+            # Ctrl-C reaches gunicorn's workers only through a terminal, and this test has none.
             process.send_signal(signal.SIGTERM if "gunicorn" in arguments else signal.SIGINT)
         await asyncio.wait_for(process.wait(), DEADLINE_S)
 
 
 @pytest.mark.once_each()
 @pytest.mark.parametrize("server", SERVERS)
-async def test_killed_workers_and_a_killed_node_cost_no_hit(server: str, tmp_path: pathlib.Path) -> None:
+async def test_no_hit_is_lost_when_a_worker_and_a_node_are_killed(server: str, tmp_path: pathlib.Path) -> None:
     program = str(EXAMPLES / "workers.py")
     async with contextlib.AsyncExitStack() as stack:
         web_port = stack.enter_context(reserved_ports(4))

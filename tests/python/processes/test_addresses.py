@@ -47,9 +47,9 @@ class Forwarder:
 
     async def _carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError), contextlib.closing(writer):
-            behind, before = await asyncio.open_connection("127.0.0.1", self.target)
-            with contextlib.closing(before):
-                await asyncio.gather(self._pump(reader, before), self._pump(behind, writer))
+            target_reader, target_writer = await asyncio.open_connection("127.0.0.1", self.target)
+            with contextlib.closing(target_writer):
+                await asyncio.gather(self._pump(reader, target_writer), self._pump(target_reader, writer))
 
     async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(65536):
@@ -83,12 +83,12 @@ async def add_everywhere(nodes: list[aioraft.Node[int]]) -> None:
     assert totals == list(range(before + 1, before + 1 + len(nodes)))
 
 
-def know_metadata(nodes: list[aioraft.Node[int]], members: dict[int, str]) -> bool:
+def all_have_metadata(nodes: list[aioraft.Node[int]], members: dict[int, str]) -> bool:
     said = {f"http://{address}" for address in members.values()}
     return all({member.metadata.get("http") for member in node.members().values()} == said for node in nodes)
 
 
-def knows_at(node: aioraft.Node[int], number: int, address: str) -> bool:
+def has_peer_address(node: aioraft.Node[int], number: int, address: str) -> bool:
     return any((peer.id, peer.address) == (number, address) for peer in node.status().peers)
 
 
@@ -102,7 +102,7 @@ async def test_members_may_be_host_names(tmp_path: pathlib.Path) -> None:
                 assert {peer.address for node in nodes for peer in node.status().peers} == set(members.values())
 
 
-async def test_nodes_are_reached_elsewhere_than_they_listen(tmp_path: pathlib.Path) -> None:
+async def test_nodes_are_reached_through_forwarded_ports(tmp_path: pathlib.Path) -> None:
     async with contextlib.AsyncExitStack() as stack:
         forwarders = {number: Forwarder() for number in (1, 2, 3)}
         members = {
@@ -120,7 +120,7 @@ async def test_nodes_are_reached_elsewhere_than_they_listen(tmp_path: pathlib.Pa
         assert {peer.address for node in nodes for peer in node.status().peers} == set(members.values())
 
 
-async def test_a_node_that_has_moved_says_where_it_is(tmp_path: pathlib.Path) -> None:
+async def test_a_node_that_has_moved_advertises_its_new_address(tmp_path: pathlib.Path) -> None:
     with reserved_addresses(3) as members, socket.socket() as new:
         new.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         new.bind(("127.0.0.2", 0))
@@ -132,7 +132,9 @@ async def test_a_node_that_has_moved_says_where_it_is(tmp_path: pathlib.Path) ->
             ]
             await add_everywhere(nodes)
             for node in nodes[:2]:
-                await until(functools.partial(knows_at, node, 3, moved_to), f"node {node.id} to know where node 3 is")
+                await until(
+                    functools.partial(has_peer_address, node, 3, moved_to), f"node {node.id} to know where node 3 is"
+                )
             with pytest.raises(ConnectionRefusedError):  # nothing listens at node 3's address in `members`
                 await asyncio.open_connection(*members[3].rsplit(":", 1))
             # Both ends of a connection dial. After a restart, node 1 must reconnect to node 3, which has moved.
@@ -142,7 +144,7 @@ async def test_a_node_that_has_moved_says_where_it_is(tmp_path: pathlib.Path) ->
                 await until(lambda: all(peer.connected for peer in again.status().peers), "all to be connected")
 
 
-async def test_a_cluster_goes_on_where_all_its_addresses_change_at_once(tmp_path: pathlib.Path) -> None:
+async def test_a_cluster_works_after_a_restart_with_all_addresses_changed(tmp_path: pathlib.Path) -> None:
     # Publishing metadata also writes the addresses to the log, so later starts find outdated ones there.
     for _ in range(3):
         with reserved_addresses(3) as members:
@@ -160,10 +162,10 @@ async def test_a_cluster_goes_on_where_all_its_addresses_change_at_once(tmp_path
                 ]
                 nodes = await asyncio.gather(*(stack.enter_async_context(node) for node in starting))
                 await add_everywhere(nodes)
-                await until(functools.partial(know_metadata, nodes, members), "the log knows all addresses")
+                await until(functools.partial(all_have_metadata, nodes, members), "the log knows all addresses")
 
 
-async def test_a_node_that_no_other_can_dial_gets_its_snapshots_and_says_so(
+async def test_a_node_that_peers_cannot_dial_gets_snapshots_and_reports_being_unreachable(
     tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     config = dataclasses.replace(TEST_CONFIG, snapshot_trail=0)

@@ -40,7 +40,7 @@ class Proposer:
         self.answered = 0
         self._processes = processes
         self._names = (f"client.{number}" for number in itertools.count())
-        self._is_enough = False
+        self._is_stopping = False
 
     @contextlib.asynccontextmanager
     async def proposing(self) -> AsyncIterator[None]:
@@ -49,17 +49,17 @@ class Proposer:
             for _ in range(IN_FLIGHT):
                 tasks.create_task(self._work())
             yield
-            self._is_enough = True
+            self._is_stopping = True
 
     async def _work(self) -> None:
-        while not self._is_enough:
+        while not self._is_stopping:
             name = next(self._names)
             try:
                 count = await self.client.propose(json.dumps({"name": name}).encode())
-                fate = ACKNOWLEDGED if count == 1 else f"applied {count} times"
+                outcome = ACKNOWLEDGED if count == 1 else f"applied {count} times"
             except aioraft.RaftError as error:
-                fate = UNKNOWN if error.outcome is None else error.outcome.value
-            self._processes.note(0, {name: fate})
+                outcome = UNKNOWN if error.outcome is None else error.outcome.value
+            self._processes.note(0, {name: outcome})
             self.answered += 1
 
     async def more(self, count: int) -> None:
@@ -82,7 +82,7 @@ async def client_of(processes: Processes) -> AsyncIterator[Proposer]:
         yield Proposer(client, processes)
 
 
-async def test_killed_nodes_cost_a_client_no_increment_and_double_none(tmp_path: pathlib.Path) -> None:
+async def test_a_clients_commands_are_applied_exactly_once_while_nodes_are_killed(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     async with three_processes(tmp_path, chance.randrange(10**9)) as processes, client_of(processes) as proposer:
         commits, seen = proposer.client.commits(after=0), Sequence()
@@ -103,7 +103,7 @@ async def test_killed_nodes_cost_a_client_no_increment_and_double_none(tmp_path:
         assert seen.digest() == report["sequence"]
 
 
-async def test_a_killed_leader_holds_nobody_up_for_an_election_timeout(tmp_path: pathlib.Path) -> None:
+async def test_proposals_resume_before_the_election_timeout_when_the_leader_is_killed(tmp_path: pathlib.Path) -> None:
     patient = {"election_timeout": 30.0, "heartbeat_interval": 0.1}
     async with three_processes(tmp_path, 1, **patient) as processes, client_of(processes) as proposer:
         await processes.ask(processes.all, "load", in_flight=IN_FLIGHT)
@@ -149,7 +149,7 @@ asyncio.run(main())
 """
 
 
-async def test_what_a_killed_client_held_is_free_when_its_time_is_over(raft_cluster: RaftCluster) -> None:
+async def test_the_lock_of_a_killed_client_is_free_after_its_ttl(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         addresses = [node.address for node in cluster.nodes]
         process = await asyncio.create_subprocess_exec(

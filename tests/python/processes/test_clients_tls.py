@@ -17,7 +17,7 @@ from test_tls import config, nodes
 pytestmark = pytest.mark.asyncio
 
 
-async def test_a_certificate_says_whether_a_client_may_write(tmp_path: pathlib.Path) -> None:
+async def test_a_certificate_determines_whether_a_client_may_write(tmp_path: pathlib.Path) -> None:
     authority = Authority(tmp_path)
     async with nodes({number: authority.tls(f"node-{number}") for number in (1, 2, 3)}) as cluster:
         addresses = [node.address for node in cluster]
@@ -39,7 +39,7 @@ async def test_a_certificate_says_whether_a_client_may_write(tmp_path: pathlib.P
         assert await cluster[0].propose(b"0") == 5
 
 
-async def test_a_client_takes_no_other_client_for_a_node(tmp_path: pathlib.Path) -> None:
+async def test_a_client_refuses_a_node_with_a_client_certificate(tmp_path: pathlib.Path) -> None:
     authority = Authority(tmp_path)
     async with nodes({1: authority.tls("one", role="client")}) as (impostor,):
         client = aioraft.connect(impostor.address, config=config(authority.tls("other")))

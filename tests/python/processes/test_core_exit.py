@@ -1,4 +1,4 @@
-"""Processes that use aioraft._core.Core with the echo driver and end untidily do not hang, crash or print errors."""
+"""Processes that exit without cleaning up a `Core` (with the echo driver) do not hang, crash or print errors."""
 
 from __future__ import annotations
 

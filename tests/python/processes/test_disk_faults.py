@@ -30,7 +30,7 @@ pytestmark = pytest.mark.asyncio
 
 IN_FLIGHT = 8
 SLOW_MS = 5000
-AT_ONCE = 8  # nodes started concurrently, because each mostly waits for its disk
+CONCURRENT_STARTS = 8  # nodes started concurrently, because each mostly waits for its disk
 
 
 # A disk that fails
@@ -51,7 +51,7 @@ FAULTS = {
 @pytest.mark.once_each("fault")
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("fault", FAULTS)
-async def test_a_node_stops_at_its_disks_first_error_and_the_others_go_on(
+async def test_a_node_stops_at_its_first_disk_error_and_the_others_continue(
     tmp_path: pathlib.Path, disks: Disks, fault: str, role: str
 ) -> None:
     chance = make_random()
@@ -88,7 +88,9 @@ async def test_a_node_stops_at_its_disks_first_error_and_the_others_go_on(
         await processes.assert_counted_once()
 
 
-async def test_a_log_that_cannot_be_read_is_the_disks_fault(tmp_path: pathlib.Path, disks: Disks) -> None:
+async def test_a_log_read_error_stops_the_node_and_is_reported_as_a_disk_failure(
+    tmp_path: pathlib.Path, disks: Disks
+) -> None:
     chance = make_random()
     # With quick elections, a busy machine could elect a leader with a working disk, which would send the entries.
     steady = {"election_timeout": 5.0, "entry_cache_bytes": 0}
@@ -99,7 +101,7 @@ async def test_a_log_that_cannot_be_read_is_the_disks_fault(tmp_path: pathlib.Pa
         await processes.ask([leader, other], "propose", count=200)
         # raft-engine caches the last block that it has read. That must not be the block which `behind` needs.
         await leader.ask("propose", count=1)
-        leader = await processes.leader()  # on a busy machine it can be the other one by now
+        leader = await processes.leader()  # on a busy machine `other` may be the leader by now
         disks.fail(f"node-{leader.number}", f"read {errno.EIO} 0 raftlog")
         await behind.start()  # to catch it up, the leader must read from its disk
         await processes.until(lambda: leader.stopped is not None, "the leader to stop")
@@ -130,7 +132,7 @@ async def test_nothing_acknowledged_is_lost_when_all_disks_fail_at_once(tmp_path
         for process in processes.all:
             disks.fail(f"node-{process.number}", *chance.choice(list(FAULTS.values()))[0])
         await processes.until(lambda: sum(process.stopped is not None for process in processes.all) >= 2, "two to stop")
-        for process in processes.all:  # the third may have had nothing to write since
+        for process in processes.all:  # the third node may still run, if it had nothing to write
             await process.kill()
             disks.mend(f"node-{process.number}")
         await processes.start()
@@ -163,7 +165,7 @@ async def test_a_web_server_ends_when_its_node_needs_a_new_process(
                 await process.wait()
 
 
-async def test_room_that_cannot_be_allocated_ahead_costs_nothing(tmp_path: pathlib.Path, disks: Disks) -> None:
+async def test_a_failed_preallocation_is_harmless(tmp_path: pathlib.Path, disks: Disks) -> None:
     for number in (1, 2, 3):
         disks.fail(f"node-{number}", f"allocate {errno.ENOSPC} 0 *")
     async with three_processes(tmp_path, make_random().randrange(10**9)) as processes:
@@ -178,7 +180,9 @@ async def test_room_that_cannot_be_allocated_ahead_costs_nothing(tmp_path: pathl
 
 @pytest.mark.once_each()
 @pytest.mark.parametrize("role", ["leader", "follower"])
-async def test_a_slow_disk_costs_the_others_nothing(tmp_path: pathlib.Path, disks: Disks, role: str) -> None:
+async def test_a_hanging_fsync_on_one_node_does_not_block_the_others(
+    tmp_path: pathlib.Path, disks: Disks, role: str
+) -> None:
     chance = make_random()
     async with three_processes(tmp_path, chance.randrange(10**9), election_timeout=2.0) as processes:
         leader = await processes.leader()
@@ -272,14 +276,12 @@ async def test_a_first_start_on_a_bad_disk_leaves_a_directory_that_can_be_starte
 
 
 @pytest.mark.parametrize("below", ["", "deeper/still"])
-async def test_a_file_in_the_place_of_the_directory_is_named(tmp_path: pathlib.Path, below: str) -> None:
+async def test_the_error_names_a_file_in_the_place_of_the_data_directory(tmp_path: pathlib.Path, below: str) -> None:
     file = tmp_path / "data"
     file.write_text("not a directory")
     with pytest.raises(aioraft.ConfigError) as caught:
         await alone(file / below, Numbers()).start()
-    assert str(caught.value) == (
-        f"{file} is a file, and a data directory is wanted there: choose another data_dir, or move the file away"
-    )
+    assert str(caught.value) == (f"{file} is a file, not a directory: choose another data_dir, or move the file away")
     assert file.read_text() == "not a directory"
 
 
@@ -291,7 +293,7 @@ QUICK = aioraft.Config(election_timeout=0.02, heartbeat_interval=0.004, close_ti
 REFUSALS = (
     r"(?P<path>\S+) has lost acknowledged writes: batch \d+ was durable, and only \d+ can be read; restore the file, or ",
     r"(?P<path>\S+) is damaged: .+; restore it, or remove this node from the cluster and let a new one take its place",
-    r"(?P<path>\S+) is missing although the node has run before, so it is unknown whether the log is whole: restore ",
+    r"(?P<path>\S+) is missing although the node has run before, so it is unknown if the log is complete: restore ",
     r"(?P<path>\S+) has format \d+, and this aioraft reads formats up to \d+: upgrade this node",
 )
 
@@ -416,7 +418,7 @@ def deleted(stopped: Stopped) -> Iterator[tuple[str, dict[pathlib.Path, bytes | 
 
 @pytest.mark.parametrize("damage", [cuts, flips, zeroed, deleted], ids=lambda damage: str(damage.__name__))
 @pytest.mark.parametrize("stop", [closed_in_good_order, killed_at_work], ids=lambda stop: str(stop.__name__))
-async def test_a_damaged_directory_opens_whole_or_is_refused(
+async def test_a_damaged_directory_opens_without_data_loss_or_is_refused(
     tmp_path: pathlib.Path,
     stop: Callable[[pathlib.Path, random.Random], Awaitable[Stopped]],
     damage: Callable[[Stopped], Iterator[tuple[str, dict[pathlib.Path, bytes | None]]]],
@@ -424,7 +426,7 @@ async def test_a_damaged_directory_opens_whole_or_is_refused(
     stopped = await stop(tmp_path / "data", make_random())
     outcomes: collections.Counter[bool] = collections.Counter()
 
-    async def try_out(number: int, what: str, changes: dict[pathlib.Path, bytes | None]) -> None:
+    async def check_damage(number: int, what: str, changes: dict[pathlib.Path, bytes | None]) -> None:
         folder = tmp_path / str(number)
         stopped.write(folder, changes)
         try:
@@ -436,9 +438,9 @@ async def test_a_damaged_directory_opens_whole_or_is_refused(
         shutil.rmtree(folder)
 
     damages = list(enumerate(damage(stopped)))
-    for at in range(0, len(damages), AT_ONCE):
+    for at in range(0, len(damages), CONCURRENT_STARTS):
         await asyncio.gather(
-            *(try_out(number, what, changes) for number, (what, changes) in damages[at : at + AT_ONCE])
+            *(check_damage(number, what, changes) for number, (what, changes) in damages[at : at + CONCURRENT_STARTS])
         )
     sys.stdout.write(f"{outcomes[True]} opened, {outcomes[False]} were refused\n")
     assert outcomes[False]
@@ -462,7 +464,7 @@ async def test_an_older_copy_of_the_directory_is_refused_by_the_others(tmp_path:
         data_dir.rename(tmp_path / "newest")
         (tmp_path / "older").rename(data_dir)
         await one.start()
-        sentence = f"node {one.number} comes with boot 2, but boot 3 was seen before: its data directory was rolled back or copied"
+        sentence = f"node {one.number} reports start 2, but start 3 was seen before: its data directory was rolled back or copied"
         for process in processes.all:  # both sides log the refusal
             await until(functools.partial(process.said, sentence), f"node {process.number} to refuse it")
         await processes.ask(others, "propose", count=50)

@@ -34,7 +34,7 @@ def node(address: str, folder: pathlib.Path) -> aioraft.Node[int]:
 
 
 @contextlib.asynccontextmanager
-async def outlived(
+async def node_with_forked_child(
     address: str, folder: pathlib.Path, how: str, end: str
 ) -> AsyncIterator[tuple[asyncio.subprocess.Process, int]]:
     """Run a node whose process forks. Yield the process and the child's pid, and kill both at the end."""
@@ -60,9 +60,9 @@ async def outlived(
         await process.communicate()  # the forked child also had the pipe open
 
 
-async def test_a_killed_node_is_started_again_beside_its_forked_child(tmp_path: pathlib.Path) -> None:
+async def test_a_killed_node_restarts_while_its_forked_child_still_runs(tmp_path: pathlib.Path) -> None:
     with reserved_addresses(1) as members:
-        async with outlived(members[1], tmp_path, "by Python", "wait") as (process, child):
+        async with node_with_forked_child(members[1], tmp_path, "by Python", "wait") as (process, child):
             kept = {os.readlink(f"/proc/{child}/fd/{number}") for number in os.listdir(f"/proc/{child}/fd")}
             assert not [name for name in kept if name.startswith(str(tmp_path))], "files of the node"
             process.kill()
@@ -73,9 +73,9 @@ async def test_a_killed_node_is_started_again_beside_its_forked_child(tmp_path: 
 
 
 @pytest.mark.parametrize("how", ["by Python", "beside Python"])
-async def test_a_closed_node_leaves_nothing_to_a_forked_child(how: str, tmp_path: pathlib.Path) -> None:
+async def test_a_closed_node_restarts_while_its_forked_child_still_runs(how: str, tmp_path: pathlib.Path) -> None:
     with reserved_addresses(1) as members:
-        async with outlived(members[1], tmp_path, how, "close") as (_, child):
+        async with node_with_forked_child(members[1], tmp_path, how, "close") as (_, child):
             async with node(members[1], tmp_path) as again:
                 assert await again.propose(b"1", timeout=DEADLINE_S) == 3
             os.kill(child, 0)
@@ -83,7 +83,7 @@ async def test_a_closed_node_leaves_nothing_to_a_forked_child(how: str, tmp_path
 
 async def test_the_error_names_the_process_that_keeps_address_and_directory(tmp_path: pathlib.Path) -> None:
     with reserved_addresses(2) as members:
-        async with outlived(members[1], tmp_path, "beside Python", "wait") as (process, child):
+        async with node_with_forked_child(members[1], tmp_path, "beside Python", "wait") as (process, child):
             process.kill()
             await process.wait()
             for address, what in ((members[1], "cannot be bound"), (members[2], "is used by another node")):

@@ -124,7 +124,7 @@ async def test_a_backup_without_groups_is_a_snapshot_file_of_any_release(
 async def test_a_backup_without_groups_keeps_the_first_format(
     tmp_path: pathlib.Path, shops: list[str], number: int
 ) -> None:
-    """So releases whose backups have no groups can restore it."""
+    """Older releases, whose backups cannot contain groups, can then restore such a backup."""
     await make_archive.back_up(tmp_path, *shops)
     assert format_of(tmp_path / "backup") == number
 

@@ -44,7 +44,7 @@ async def test_a_leader_hands_over_while_requests_are_answered(server: str, kind
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         )
-        stack.callback(end, process)
+        stack.callback(kill, process)
         for node in others:
             await stack.enter_async_context(node)
         session = await stack.enter_async_context(ClientSession(timeout=ClientTimeout(total=DEADLINE_S)))
@@ -60,7 +60,7 @@ async def test_a_leader_hands_over_while_requests_are_answered(server: str, kind
             seen: list[tuple[int, str]] = []
             with contextlib.suppress(ClientError):
                 while True:
-                    seen.append(await look(session, url))
+                    seen.append(await readiness_and_role(session, url))
             assert any(node.status().role == "leader" for node in others), "another one led before the listener closed"
             assert await process.wait() in (0, -signal.SIGTERM)  # uvicorn re-raises the signal
             assert process.stderr is not None
@@ -72,7 +72,7 @@ async def test_a_leader_hands_over_while_requests_are_answered(server: str, kind
 
 
 @pytest.mark.asyncio
-async def test_what_is_passed_on_ends_when_the_leader_is_frozen(
+async def test_a_proxied_response_is_aborted_when_the_leader_freezes(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_proxy, "_SILENCE_S", 1.0)
@@ -86,7 +86,7 @@ async def test_what_is_passed_on_ends_when_the_leader_is_frozen(
             *(sys.executable, str(PROGRAM), "aiohttp", "asyncio", "1", json.dumps(members), str(tmp_path), "quick"),
             stdout=subprocess.PIPE,
         )
-        stack.push_async_callback(ended, process)
+        stack.push_async_callback(kill_and_wait, process)
 
         @aioraft.aiohttp.on_leader(proxy=True)
         async def here(_: web.Request) -> web.Response:
@@ -133,17 +133,17 @@ async def test_a_service_starts_when_its_former_process_has_left_the_port(
             assert await new.propose(b"1") == 6
 
 
-def end(process: asyncio.subprocess.Process) -> None:
+def kill(process: asyncio.subprocess.Process) -> None:
     if process.returncode is None:
         process.kill()
 
 
-async def ended(process: asyncio.subprocess.Process) -> None:
-    end(process)
+async def kill_and_wait(process: asyncio.subprocess.Process) -> None:
+    kill(process)
     await process.wait()
 
 
-async def look(session: ClientSession, url: str) -> tuple[int, str]:
+async def readiness_and_role(session: ClientSession, url: str) -> tuple[int, str]:
     """Return the HTTP status of /readyz, and the node's role just afterwards."""
     async with session.get(f"{url}/readyz") as response:
         status = response.status

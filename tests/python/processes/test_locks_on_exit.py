@@ -49,7 +49,7 @@ asyncio.run(main(*json.loads(sys.argv[1])))
 async def holder(
     name: str, where: object, data_dir: pathlib.Path | None = None, **config: Any
 ) -> AsyncIterator[asyncio.subprocess.Process]:
-    """A client, or with `data_dir` node 3, that holds the lock `name` in the cluster and in a group."""
+    """Run a process that holds the lock `name` in the cluster and in a group: node 3 with `data_dir`, else a client."""
     arguments = json.dumps([name, where, data_dir and str(data_dir), config])
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", HOLDER, arguments, stdout=asyncio.subprocess.PIPE
@@ -89,8 +89,8 @@ async def is_held(places: Any, name: str) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def beside_node_3(folder: pathlib.Path, **config: Any) -> AsyncIterator[Any]:
-    """Nodes 1 and 2 in this process, and node 3 as the holder of the lock "a"."""
+async def cluster_with_holder_node(folder: pathlib.Path, **config: Any) -> AsyncIterator[Any]:
+    """Run nodes 1 and 2 in this process, and node 3, which holds the lock "a", in another."""
     with reserved_addresses(3) as members:
         async with contextlib.AsyncExitStack() as stack:
             # The cluster forms only when all three run.
@@ -102,7 +102,7 @@ async def beside_node_3(folder: pathlib.Path, **config: Any) -> AsyncIterator[An
 
 @pytest.mark.parametrize("leader", [1, 3], ids=["follower", "leader"])
 async def test_the_locks_of_a_killed_node_are_free_at_once(tmp_path: pathlib.Path, leader: int) -> None:
-    async with beside_node_3(tmp_path) as (places, process):
+    async with cluster_with_holder_node(tmp_path) as (places, process):
         with contextlib.suppress(aioraft.TransferError):  # on a busy machine, node 1 may not be the first leader
             await places[0].transfer_leader(leader)
         process.kill()
@@ -110,7 +110,7 @@ async def test_the_locks_of_a_killed_node_are_free_at_once(tmp_path: pathlib.Pat
 
 
 async def test_a_node_that_has_opted_out_keeps_its_locks(tmp_path: pathlib.Path) -> None:
-    async with beside_node_3(tmp_path, release_locks_on_exit=False) as (places, process):
+    async with cluster_with_holder_node(tmp_path, release_locks_on_exit=False) as (places, process):
         process.kill()
         await process.wait()
         async with holder("later", places[0].address) as later:
@@ -119,14 +119,14 @@ async def test_a_node_that_has_opted_out_keeps_its_locks(tmp_path: pathlib.Path)
         assert await is_held(places, "a")
 
 
-async def test_a_restart_leaves_the_locks_of_a_node_that_has_opted_out(tmp_path: pathlib.Path) -> None:
+async def test_a_node_that_has_opted_out_keeps_its_locks_after_a_restart(tmp_path: pathlib.Path) -> None:
     alone = {3: "127.0.0.1:0"}
     async with holder("a", alone, tmp_path / "3", release_locks_on_exit=False):
         pass
     config = aioraft.Config(release_locks_on_exit=False, heartbeat_interval=0.01)
     async with nodes_of(alone, [3], tmp_path, config=config) as places:
         assert await is_held(places, "a")
-        await asyncio.sleep(0.2)  # many ticks, at the first of which the node would free them
+        await asyncio.sleep(0.2)  # many ticks; without the opt-out, the first would free the locks
         assert await is_held(places, "a")
 
 

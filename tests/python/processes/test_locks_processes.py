@@ -69,7 +69,7 @@ def holders(notes: pathlib.Path) -> set[str]:
     return {span.incarnation[0] for span in read(notes)}
 
 
-async def test_one_holds_it_at_a_time_while_processes_are_killed(tmp_path: pathlib.Path) -> None:
+async def test_a_lock_has_one_holder_at_a_time_while_processes_are_killed(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     notes = tmp_path / "notes"
     contending = {"notes": str(notes), "ttl": TTL_S, "work_s": 0.002}
@@ -93,7 +93,7 @@ async def test_one_holds_it_at_a_time_while_processes_are_killed(tmp_path: pathl
         assert later.begin > (killed_at[one.incarnation] if one.end is None else one.end), (one, later)
 
 
-async def test_a_process_that_stood_still_hears_that_it_lost_the_lock(tmp_path: pathlib.Path) -> None:
+async def test_a_frozen_holder_is_cancelled_when_it_resumes(tmp_path: pathlib.Path) -> None:
     notes = tmp_path / "notes"
     async with three_of_kind(Locking, tmp_path, 1) as processes:
         still, other, _ = processes.all
@@ -122,7 +122,7 @@ def read_ticks(notes: pathlib.Path) -> dict[str, dict[int, float]]:
     return ticks
 
 
-async def test_every_tick_is_worked_at_and_claimed_once_while_processes_are_killed(tmp_path: pathlib.Path) -> None:
+async def test_every_tick_is_run_and_claimed_once_while_processes_are_killed(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     notes = tmp_path / "notes"
     ticking = {"notes": str(notes), "ttl": TTL_S, "interval": 0.1}
@@ -164,7 +164,7 @@ asyncio.run(main())
 """
 
 
-async def test_a_node_frees_what_its_last_process_held(tmp_path: pathlib.Path) -> None:
+async def test_a_restarted_node_releases_the_locks_of_its_previous_process(tmp_path: pathlib.Path) -> None:
     for what, expected in (("hold", b"holds\n"), ("wait", b"free\n")):
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-c", ALONE, str(tmp_path), what), stdout=asyncio.subprocess.PIPE

@@ -37,24 +37,26 @@ class Managing(Processes):
 
 
 @asynccontextmanager
-async def growing(folder: pathlib.Path, seed: int, most: int) -> AsyncIterator[tuple[Managing, list[Process]]]:
+async def cluster_with_joiners(
+    folder: pathlib.Path, seed: int, most: int
+) -> AsyncIterator[tuple[Managing, list[Process]]]:
     """Yield three running replicas, and `most` unstarted ones that can join."""
     with reserved_addresses(3 + most) as free:
         async with three_of_kind(Managing, folder, seed) as processes:
-            newcomers: list[Process] = []
+            joiners: list[Process] = []
             founders = {process.number: ":".join(map(str, process.address)) for process in processes.all}
             for number in range(4, 4 + most):
                 members = founders | {number: free[number]}
-                newcomers.append(Process(processes, number, members, folder, dict(QUICK_ELECTIONS)))
-            yield processes, newcomers
+                joiners.append(Process(processes, number, members, folder, dict(QUICK_ELECTIONS)))
+            yield processes, joiners
 
 
 @pytest.mark.nightly
-async def test_all_are_replaced_one_by_one_while_whoever_does_it_is_killed(tmp_path: pathlib.Path) -> None:
+async def test_all_members_are_replaced_one_by_one_while_the_caller_is_killed(tmp_path: pathlib.Path) -> None:
     chance = make_random()
-    async with growing(tmp_path, chance.getrandbits(32), 4) as (processes, newcomers):
+    async with cluster_with_joiners(tmp_path, chance.getrandbits(32), 4) as (processes, joiners):
         await processes.ask(processes.all, "load", in_flight=IN_FLIGHT)
-        for new in newcomers:
+        for new in joiners:
             processes.all.append(new)
             await new.start()
             old, *stay = [process for process in processes.running if process is not new]
@@ -86,9 +88,9 @@ async def test_all_are_replaced_one_by_one_while_whoever_does_it_is_killed(tmp_p
 
 async def test_members_change_while_the_leader_is_killed(tmp_path: pathlib.Path) -> None:
     chance = make_random()
-    async with growing(tmp_path, chance.getrandbits(32), 2) as (processes, newcomers):
+    async with cluster_with_joiners(tmp_path, chance.getrandbits(32), 2) as (processes, joiners):
         await processes.ask(processes.all, "load", in_flight=IN_FLIGHT)
-        for new in newcomers:
+        for new in joiners:
             leader = await processes.leader()
             processes.all.append(new)
             await new.start()

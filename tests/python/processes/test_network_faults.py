@@ -60,7 +60,7 @@ def strangers(number: int) -> dict[str, tuple[bytes, str | None]]:
     }
 
 
-def figures(process: Process) -> dict[str, int]:
+def resource_usage(process: Process) -> dict[str, int]:
     """Return the process's resident memory, and its numbers of threads and open files."""
     assert process._process is not None
     folder = pathlib.Path(f"/proc/{process._process.pid}")
@@ -73,13 +73,13 @@ def figures(process: Process) -> dict[str, int]:
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="reads /proc")
-async def test_strangers_on_the_port_cost_nothing_and_are_told_why(tmp_path: pathlib.Path) -> None:
+async def test_foreign_connections_are_refused_with_a_reason_and_use_few_resources(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     async with three_processes(tmp_path, chance.randrange(10**9)) as processes:
         one = chance.choice(processes.all)
         await processes.ask(processes.all, "load", in_flight=IN_FLIGHT)
         await processes.more(processes.all, 200)
-        before = figures(one)
+        before = resource_usage(one)
         with contextlib.ExitStack() as stack:
             for _ in range(20):
                 for what, (says, answer) in strangers(one.number).items():
@@ -87,11 +87,11 @@ async def test_strangers_on_the_port_cost_nothing_and_are_told_why(tmp_path: pat
                     stranger.sendall(says)
                     if answer is None:
                         continue  # this stranger stays silent, and gets no reply
-                    heard = await asyncio.to_thread(heard_by, stranger)
+                    heard = await asyncio.to_thread(read_until_closed, stranger)
                     if what != "garbage" or heard:
                         assert HEADER.unpack_from(heard)[2] == REFUSE, (what, heard)
                         assert answer.encode() in heard, (what, heard)
-            after = figures(one)
+            after = resource_usage(one)
             await until(
                 functools.partial(one.said, "a connection that did not finish its handshake"), "the silence to end"
             )
@@ -108,7 +108,7 @@ async def test_strangers_on_the_port_cost_nothing_and_are_told_why(tmp_path: pat
         await processes.assert_counted_once()
 
 
-def heard_by(stranger: socket.socket) -> bytes:
+def read_until_closed(stranger: socket.socket) -> bytes:
     heard = b""
     with contextlib.suppress(ConnectionError):  # the node may close with unread data, which resets the connection
         while part := stranger.recv(4096):
@@ -117,18 +117,18 @@ def heard_by(stranger: socket.socket) -> bytes:
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="reads /proc")
-async def test_a_thousand_idle_connections_cost_little_and_keep_no_peer_out(tmp_path: pathlib.Path) -> None:
+async def test_a_thousand_idle_connections_use_few_resources_and_do_not_block_peers(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     async with three_processes(tmp_path, chance.randrange(10**9)) as processes:
         one, other, _ = chance.sample(processes.all, 3)
         await processes.ask(processes.all, "propose", count=100)
-        before = figures(one)
+        before = resource_usage(one)
         with contextlib.ExitStack() as stack:
             idle = [stack.enter_context(socket.create_connection(one.address)) for _ in range(1000)]
-            # The oldest are dropped for the newest, until a bounded number is left.
+            # The node drops the oldest connections, until at most PER_ADDRESS_MAX are left.
             for dropped in idle[: 1000 - PER_ADDRESS_MAX]:
-                await asyncio.to_thread(is_dropped, dropped)
-            during = figures(one)
+                await asyncio.to_thread(assert_dropped, dropped)
+            during = resource_usage(one)
             dropped_some = "dropped the oldest of many connections that did not finish their handshake"
             await until(functools.partial(one.said, dropped_some), "it to be logged")
             await other.kill()
@@ -143,13 +143,13 @@ async def test_a_thousand_idle_connections_cost_little_and_keep_no_peer_out(tmp_
         await processes.assert_counted_once()
 
 
-def is_dropped(connection: socket.socket) -> None:
+def assert_dropped(connection: socket.socket) -> None:
     connection.settimeout(DEADLINE_S)
     with contextlib.suppress(ConnectionError):
         assert connection.recv(1) == b""
 
 
-# Peers that do not belong
+# Peers that must be refused
 
 
 class Nodes:
@@ -239,7 +239,7 @@ async def test_nodes_with_different_members_refuse_each_other(nodes: Nodes) -> N
     await nodes.both_say(1, 2, "3=elsewhere.invalid:7400")
 
 
-async def test_a_node_that_lists_itself_under_another_address_is_told(nodes: Nodes) -> None:
+async def test_a_node_reports_a_peer_address_that_points_to_itself(nodes: Nodes) -> None:
     port = nodes.members[1].rpartition(":")[2]
     one = await nodes.start(1, members=nodes.members | {2: f"localhost:{port}"})
     await nodes.says(1, "node 1 lists itself under another address: correct its list of members", peer=2)
@@ -270,7 +270,7 @@ async def test_a_wiped_disk_is_refused_by_all(nodes: Nodes) -> None:
         await wiped.ready(timeout=0.1)
 
 
-async def test_a_cloned_disk_is_refused_while_the_first_goes_on(nodes: Nodes) -> None:
+async def test_a_node_on_a_cloned_directory_is_refused_while_the_original_continues(nodes: Nodes) -> None:
     *others, three = await nodes.start_all()
     await nodes.close(three)
     shutil.copytree(nodes.data_dir(3), nodes.folder / "clone")
@@ -288,7 +288,7 @@ async def test_a_cloned_disk_is_refused_while_the_first_goes_on(nodes: Nodes) ->
 
 
 @pytest.mark.parametrize("copied", ["while it was down", "while it ran"])
-async def test_a_copy_put_back_is_refused_by_peers_that_were_restarted_since(nodes: Nodes, copied: str) -> None:
+async def test_a_rolled_back_directory_is_refused_even_after_the_peers_restart(nodes: Nodes, copied: str) -> None:
     *others, three = await nodes.start_all()
     await three.propose(b"1")
     if copied == "while it was down":
@@ -298,7 +298,7 @@ async def test_a_copy_put_back_is_refused_by_peers_that_were_restarted_since(nod
             (three,) = await nodes.start_all(3)
             await until(lambda: all(peer.connected for peer in three.status().peers), "all to meet it")  # noqa: B023
             await nodes.close(three)
-        sentence = "node 3 comes with boot 2, but boot 3 was seen before: its data directory was rolled back or copied"
+        sentence = "node 3 reports start 2, but start 3 was seen before: its data directory was rolled back or copied"
     else:
         shutil.copytree(nodes.data_dir(3), nodes.folder / "older")
         assert [await node.propose(b"1") for node in (*others, three)] == [2, 3, 4]
@@ -318,10 +318,10 @@ async def test_a_copy_put_back_is_refused_by_peers_that_were_restarted_since(nod
     assert back.status().commit < one.status().commit
 
 
-# Connections that are open and dead
+# Connections that go silent, break or carry invalid data
 
 
-async def test_connections_that_carry_nothing_any_more_are_replaced(nodes: Nodes) -> None:
+async def test_connections_that_silently_drop_all_data_are_replaced(nodes: Nodes) -> None:
     listening = nodes.members
     tunnels = {number: Tunnel(address) for number, address in listening.items()}
     async with contextlib.AsyncExitStack() as stack:
@@ -347,7 +347,7 @@ async def test_connections_that_carry_nothing_any_more_are_replaced(nodes: Nodes
         await nodes.close()
 
 
-async def test_a_leader_whose_connections_break_leads_on(tmp_path: pathlib.Path) -> None:
+async def test_a_leader_keeps_leading_when_its_connections_break(tmp_path: pathlib.Path) -> None:
     seed = make_random().randrange(10**9)
     async with three_behind_tunnels(Processes, tmp_path, seed, election_timeout=20.0) as (processes, tunnels):
         leadership = (await processes.leader()).leaderships[-1]
@@ -378,7 +378,7 @@ async def status_of_peer(node: Process, peer: int) -> dict[str, Any]:
     return status
 
 
-async def test_a_process_that_stands_still_is_silent_and_not_connected(tmp_path: pathlib.Path) -> None:
+async def test_a_suspended_process_is_reported_as_silent_and_disconnected(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     async with three_processes(tmp_path, chance.randrange(10**9)) as processes:
         frozen, *others = chance.sample(processes.all, 3)
@@ -403,7 +403,7 @@ async def test_a_process_that_stands_still_is_silent_and_not_connected(tmp_path:
 # Addresses
 
 
-async def test_a_node_that_moves_is_found_where_it_says_it_is(nodes: Nodes) -> None:
+async def test_a_node_that_moves_is_reached_at_its_advertised_address(nodes: Nodes) -> None:
     *_, three = await nodes.start_all()
     await nodes.close(three)
     with reserved_addresses(1) as free:
@@ -414,7 +414,7 @@ async def test_a_node_that_moves_is_found_where_it_says_it_is(nodes: Nodes) -> N
         assert await moved.propose(b"1") == 1
 
 
-async def test_a_name_that_has_no_address_is_named_and_tried_again(nodes: Nodes) -> None:
+async def test_an_unresolvable_host_name_is_reported_and_the_peer_can_still_connect(nodes: Nodes) -> None:
     one = await nodes.start(1, members=nodes.members | {2: "node-2.invalid:7400"})
     await nodes.says(1, "cannot reach node 2, still trying: node-2.invalid:7400 cannot be looked up", peer=2)
     await until(lambda: "cannot be looked up" in trouble(one, 2), "the status to say so")
@@ -430,7 +430,7 @@ async def test_a_name_that_has_no_address_is_named_and_tried_again(nodes: Nodes)
 # Error messages and log lines
 
 
-async def test_errors_before_formation_name_who_is_missing_and_why(nodes: Nodes) -> None:
+async def test_errors_before_the_cluster_forms_name_the_missing_nodes_and_the_cause(nodes: Nodes) -> None:
     one = await nodes.start(1)
     await until(lambda: all("Connection refused" in trouble(one, peer) for peer in (2, 3)), "both to be dialled")
     missing = (
@@ -447,7 +447,7 @@ async def test_errors_before_formation_name_who_is_missing_and_why(nodes: Nodes)
     await until(lambda: trouble(one, 2) == trouble(one, 3) == "", "no more trouble")
 
 
-async def test_errors_without_a_majority_name_who_cannot_be_reached(nodes: Nodes) -> None:
+async def test_errors_without_a_majority_name_the_unreachable_nodes(nodes: Nodes) -> None:
     one, *others = await nodes.start_all()
     await nodes.close(*others)
     await until(lambda: all("Connection refused" in trouble(one, peer) for peer in (2, 3)), "both to be dialled again")
@@ -458,17 +458,17 @@ async def test_errors_without_a_majority_name_who_cannot_be_reached(nodes: Nodes
         await one.propose(b"1", timeout=0.05)
 
 
-async def test_each_connection_is_said_once_and_a_good_end_is_no_warning(nodes: Nodes) -> None:
+async def test_each_connection_is_logged_once_and_a_clean_shutdown_is_not_a_warning(nodes: Nodes) -> None:
     one, two, _ = await nodes.start_all()
     await until(lambda: all(peer.connected for peer in one.status().peers), "node 1 to be connected to all")
     await nodes.close(two)
-    (left,) = await nodes.says(1, "node 2 left: the peer closed in good order", peer=2)
+    (left,) = await nodes.says(1, "node 2 left: the peer shut down cleanly", peer=2)
     assert left.levelno == logging.INFO
     assert [record.levelno for record in nodes.said(1, "connected to node ")] == [logging.INFO] * 2
     assert not nodes.said(1, "lost"), "nothing was"
 
 
-async def test_a_bad_end_is_a_warning(tmp_path: pathlib.Path) -> None:
+async def test_the_lost_connection_to_a_killed_peer_is_a_warning(tmp_path: pathlib.Path) -> None:
     async with three_processes(tmp_path, make_random().randrange(10**9)) as processes:
         one, two, _ = processes.all
         await two.kill()
@@ -496,7 +496,7 @@ async def test_every_record_names_its_node_and_its_peer(nodes: Nodes) -> None:
             assert record.levelno <= logging.DEBUG or record.levelno >= logging.WARNING, record.getMessage()
 
 
-async def test_the_shape_of_a_handshake_is_the_one_that_strangers_imitate() -> None:
+async def test_the_fake_hello_frame_has_the_expected_size() -> None:
     assert HEADER.size == 14
     assert len(hello(1)) == HEADER.size + 3 + 32 + 40 + 3 * 4 + len(b"defaulthost:1") + 24
 
@@ -509,7 +509,7 @@ async def frame(reader: asyncio.StreamReader) -> bytes:
     return header + await reader.readexactly(HEADER.unpack(header)[0])
 
 
-async def test_a_word_on_the_formation_that_a_connection_has_lost_is_said_again(tmp_path: pathlib.Path) -> None:
+async def test_a_lost_formation_message_is_sent_again(tmp_path: pathlib.Path) -> None:
     """A proxy drops all that node 1 sends to node 2 after the handshake, and later closes that connection.
 
     Node 1 must then send its formation message again.
@@ -521,25 +521,25 @@ async def test_a_word_on_the_formation_that_a_connection_has_lost_is_said_again(
 
         async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             with contextlib.suppress(OSError):
-                there_reader, there_writer = await asyncio.open_connection(host, int(port))
-                back = asyncio.ensure_future(pump(there_reader, writer))
+                target_reader, target_writer = await asyncio.open_connection(host, int(port))
+                back = asyncio.ensure_future(pump(target_reader, writer))
                 if not passing.is_set():
                     with contextlib.suppress(asyncio.IncompleteReadError, OSError):
                         for _ in range(2):  # Hello, Confirm
-                            there_writer.write(await frame(reader))
+                            target_writer.write(await frame(reader))
                         swallowed.append(writer)
                         while await reader.read(65536):
                             pass
                 else:
-                    await pump(reader, there_writer)
-                there_writer.close()
+                    await pump(reader, target_writer)
+                target_writer.close()
                 writer.close()
                 await asyncio.wait([back])
 
         proxy = await asyncio.start_server(carry, "127.0.0.1", 0)
         to_two = "{}:{}".format(*proxy.sockets[0].getsockname())
         # With a short election timeout, node 2 could replace the silent connection too early on a busy machine.
-        patient = dataclasses.replace(QUICK, election_timeout=3.0)
+        slow_elections = dataclasses.replace(QUICK, election_timeout=3.0)
         members = {1: listening[1], 2: to_two}
         nodes = [
             aioraft.Node(
@@ -548,7 +548,7 @@ async def test_a_word_on_the_formation_that_a_connection_has_lost_is_said_again(
                 data_dir=tmp_path / str(number),
                 state_machine=Adder(),
                 listen=listening[number],
-                config=patient,
+                config=slow_elections,
             )
             for number in (2, 1)
         ]
@@ -581,7 +581,7 @@ async def led_by(nodes: list[aioraft.Node[int]], leader: int) -> aioraft.Node[in
     return nodes[leader - 1]
 
 
-async def test_what_is_too_long_for_the_leader_fails_at_once_and_others_go_on(nodes: Nodes) -> None:
+async def test_a_proposal_over_the_leaders_size_limit_fails_at_once_and_others_succeed(nodes: Nodes) -> None:
     low = dataclasses.replace(QUICK, max_entry_bytes=1024)
     socket_of_one = nodes.folder / "1.sock"
     one = await nodes.start(1, client_socket=socket_of_one)

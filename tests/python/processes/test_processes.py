@@ -32,7 +32,7 @@ A_MOMENT_S = 20.0  # margin for a busy machine; an exit that hangs takes at leas
 # Killed
 
 
-async def test_a_killed_leader_costs_no_increment_and_doubles_none(tmp_path: pathlib.Path) -> None:
+async def test_no_command_is_lost_or_applied_twice_when_the_leader_is_killed(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     async with three_processes(tmp_path, chance.randrange(10**9)) as processes:
         await processes.ask(processes.all, "load", in_flight=IN_FLIGHT)
@@ -89,7 +89,7 @@ async def test_the_others_go_on_while_one_is_restarted(tmp_path: pathlib.Path, h
         await processes.assert_counted_once()
 
 
-async def test_one_that_was_down_catches_up_and_reads_the_same_commits(tmp_path: pathlib.Path) -> None:
+async def test_a_node_that_was_down_catches_up_and_reads_the_same_commits(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     # A small cache and small messages make the leader read the missing entries from disk, in several parts.
     small = {"entry_cache_bytes": 64 * 1024, "max_message_bytes": 16 * 1024}
@@ -110,7 +110,7 @@ async def test_one_that_was_down_catches_up_and_reads_the_same_commits(tmp_path:
 # Stalled
 
 
-async def test_a_leader_whose_application_blocks_its_loop_leads_on(tmp_path: pathlib.Path) -> None:
+async def test_a_leader_keeps_leading_while_the_application_blocks_its_event_loop(tmp_path: pathlib.Path) -> None:
     seconds = 5.0
     async with three_processes(tmp_path, make_random().randrange(10**9), **PRODUCTION) as processes:
         leader = await processes.leader()
@@ -123,12 +123,12 @@ async def test_a_leader_whose_application_blocks_its_loop_leads_on(tmp_path: pat
         await processes.until(lambda: leader.is_blocking, "the leader's application to block")
         for results in await processes.ask(others, "propose", count=500):
             assert results == [1] * 500
-        assert not held.done()  # they were acknowledged during the block
+        assert not held.done()  # the proposals were acknowledged while the loop was blocked
         at_first, at_last = await held
 
         assert (at_first["role"], at_last["role"]) == ("leader", "leader")
         assert at_first["term"] == at_last["term"] == before[leader.number].term
-        # The engine committed and applied without Python, whose turn came only after the block.
+        # The engine committed and applied entries while Python was blocked.
         assert at_last["commit"] >= at_first["commit"] + 1000
         assert at_last["applied"] >= at_first["applied"] + 1000
         assert at_last["python_applied"] == at_first["python_applied"]
@@ -146,9 +146,7 @@ async def test_a_leader_whose_application_blocks_its_loop_leads_on(tmp_path: pat
 
 @pytest.mark.once_each()
 @pytest.mark.parametrize("role", ["leader", "follower"])
-async def test_a_state_machine_that_takes_a_second_holds_up_its_own_callers_only(
-    tmp_path: pathlib.Path, role: str
-) -> None:
+async def test_a_slow_state_machine_delays_only_the_callers_on_its_own_node(tmp_path: pathlib.Path, role: str) -> None:
     most_pending, room = 8, 256 * 1024
     limits = {"max_pending_proposals": most_pending, "max_unapplied_bytes": room, "entry_cache_bytes": room}
     async with three_processes(tmp_path, make_random().randrange(10**9), **PRODUCTION, **limits) as processes:

@@ -93,7 +93,7 @@ def members(node: aioraft.Node[int]) -> dict[int, bool]:
     return {peer.id: peer.votes for peer in status.peers} | {status.id: status.votes}
 
 
-async def have_votes(node: aioraft.Node[int], *ids: int) -> None:
+async def wait_for_voters(node: aioraft.Node[int], *ids: int) -> None:
     """Wait until these are the members, and all of them vote."""
     await until(lambda: members(node) == dict.fromkeys(ids, True), f"the voters are {ids}")
 
@@ -103,7 +103,7 @@ def names(address: str) -> dict[int, str | None]:
     return {member["id"]: member["metadata"].get("name") for member in found["members"]}
 
 
-def asks_nobody_any_more() -> bool:
+def has_no_request_threads() -> bool:
     return not [thread for thread in threading.enumerate() if "ThreadPoolExecutor" in thread.name and thread.is_alive()]
 
 
@@ -153,7 +153,7 @@ async def test_wrong_arguments(changes: dict[str, Any], expected: str) -> None:
     aioraft.Node(**RIGHT, data_dir=None, state_machine=machine)  # the failed call has not claimed `machine`
 
 
-async def test_it_has_no_id_before_it_has_a_place() -> None:
+async def test_a_named_node_has_no_id_before_it_is_started() -> None:
     node = aioraft.Node(**RIGHT, data_dir=None, state_machine=Adder())
     with pytest.raises(aioraft.NodeClosedError, match="node 'app-0' is not started"):
         _ = node.id
@@ -179,7 +179,7 @@ async def test_a_directory_of_another_cluster(tmp_path: pathlib.Path, addresses:
             await cluster.node(0, cluster="other").start()
 
 
-async def test_a_directory_that_cannot_be_one_and_one_that_is_damaged(
+async def test_a_file_as_data_directory_and_a_newer_format_are_refused(
     tmp_path: pathlib.Path, addresses: list[str]
 ) -> None:
     async with clusters(tmp_path, addresses[:1]) as cluster:
@@ -196,7 +196,9 @@ async def test_a_directory_that_cannot_be_one_and_one_that_is_damaged(
         assert is_free(addresses[0])
 
 
-async def test_a_node_whose_log_is_damaged_asks_for_no_new_place(tmp_path: pathlib.Path, addresses: list[str]) -> None:
+async def test_a_node_whose_log_is_damaged_does_not_join_as_a_new_member(
+    tmp_path: pathlib.Path, addresses: list[str]
+) -> None:
     """Otherwise a supervisor that starts it again and again would fill the cluster with members that never run."""
     async with clusters(tmp_path, addresses) as cluster:
         *_, founder, damaged = await cluster.start(0, 1, 2)
@@ -212,7 +214,7 @@ async def test_a_node_whose_log_is_damaged_asks_for_no_new_place(tmp_path: pathl
 async def test_a_node_starts_again_without_a_temporary_directory(
     tmp_path: pathlib.Path, addresses: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As in a container whose file system is read-only except for the data directory."""
+    """A container may have none: its file system can be read-only except for the data directory."""
     async with clusters(tmp_path, addresses[:1]) as cluster:
         cluster.seeds = addresses[:1]
         (node,) = await cluster.start(0)
@@ -223,7 +225,7 @@ async def test_a_node_starts_again_without_a_temporary_directory(
         assert (again.id, set(os.listdir(cluster.directory(0)))) == (node.id, files)
 
 
-# A cluster's life
+# Founding, joining and restarting
 
 
 async def test_nodes_found_a_cluster_join_it_and_resume(
@@ -236,13 +238,13 @@ async def test_nodes_found_a_cluster_join_it_and_resume(
         assert ids[:3] == [1, 2, 3]
         assert sorted(ids[3:]) == [4, 5]
         assert await nodes[4].propose(b"2") == 2
-        await have_votes(nodes[0], 1, 2, 3, 4, 5)
+        await wait_for_voters(nodes[0], 1, 2, 3, 4, 5)
 
         await nodes[1].aclose()
         shutil.rmtree(cluster.directory(1))
         (nodes[1],) = await cluster.start(1)
         assert nodes[1].id == 6
-        await have_votes(nodes[1], 1, 3, 4, 5, 6)
+        await wait_for_voters(nodes[1], 1, 3, 4, 5, 6)
         await until(
             lambda: (
                 names(addresses[0])
@@ -260,13 +262,13 @@ async def test_nodes_found_a_cluster_join_it_and_resume(
     assert [warning for warning in warnings if not CROWDED.search(warning)] == [], "all this is as it should be"
 
 
-async def test_one_founds_alone_and_others_join(tmp_path: pathlib.Path, addresses: list[str]) -> None:
+async def test_one_node_founds_a_cluster_and_others_join(tmp_path: pathlib.Path, addresses: list[str]) -> None:
     async with clusters(tmp_path, addresses) as cluster:
         (first,) = await cluster.start(0, bootstrap_expect=1)
         later = await cluster.start(1, 2, bootstrap_expect=1)
         assert first.id == 1
         assert sorted(node.id for node in later) == [2, 3]
-        await have_votes(first, 1, 2, 3)
+        await wait_for_voters(first, 1, 2, 3)
 
 
 async def test_nodes_in_memory_come_back_as_new_members(tmp_path: pathlib.Path, addresses: list[str]) -> None:
@@ -276,11 +278,11 @@ async def test_nodes_in_memory_come_back_as_new_members(tmp_path: pathlib.Path, 
         await nodes[2].aclose()
         (again,) = await cluster.start(2, data_dir=None)
         assert again.id == 4
-        await have_votes(again, 1, 2, 4)
+        await wait_for_voters(again, 1, 2, 4)
         assert await again.propose(b"1") == 2
 
 
-async def test_an_id_that_was_given_to_nobody_leaves_when_its_name_votes(
+async def test_an_unused_id_is_removed_once_a_member_with_the_same_name_votes(
     tmp_path: pathlib.Path, addresses: list[str]
 ) -> None:
     async with clusters(tmp_path, addresses) as cluster:
@@ -292,7 +294,7 @@ async def test_an_id_that_was_given_to_nobody_leaves_when_its_name_votes(
         assert orphan == 4
         (later,) = await cluster.start(3)
         assert later.id == 5
-        await have_votes(first, 1, 2, 3, 5)
+        await wait_for_voters(first, 1, 2, 3, 5)
 
 
 async def test_a_member_without_a_name_is_known_by_its_address(tmp_path: pathlib.Path, addresses: list[str]) -> None:
@@ -308,12 +310,12 @@ async def test_a_member_without_a_name_is_known_by_its_address(tmp_path: pathlib
         await static[2].aclose()
         (named,) = await cluster.start(2)
         assert named.id == 4
-        await have_votes(named, 1, 2, 4)
+        await wait_for_voters(named, 1, 2, 4)
         assert await named.propose(b"1") == 2
         await asyncio.gather(*(node.aclose() for node in static))
 
 
-# What is wrong
+# Misconfiguration
 
 
 async def test_two_live_nodes_of_one_name(
@@ -322,7 +324,7 @@ async def test_two_live_nodes_of_one_name(
     caplog.set_level(logging.INFO)
     async with clusters(tmp_path, addresses) as cluster:
         nodes = await cluster.start(0, 1, 2, 3)
-        await have_votes(nodes[0], 1, 2, 3, 4)
+        await wait_for_voters(nodes[0], 1, 2, 3, 4)
         second = cluster.node(3, advertise=addresses[4], data_dir=str(tmp_path / "second"))
         starting = asyncio.create_task(second.start())
         await until(lambda: 'node 4 runs under the name "app-3": stop it first' in caplog.text, "it says so")
@@ -331,17 +333,19 @@ async def test_two_live_nodes_of_one_name(
         await nodes[3].aclose()
         async with asyncio.timeout(DEADLINE_S):
             await starting
-        await have_votes(nodes[0], 1, 2, 3, second.id)
+        await wait_for_voters(nodes[0], 1, 2, 3, second.id)
 
 
-async def test_a_seed_that_cannot_be_looked_up_is_in_nobodys_way(tmp_path: pathlib.Path, addresses: list[str]) -> None:
+async def test_a_seed_that_does_not_resolve_does_not_prevent_joining(
+    tmp_path: pathlib.Path, addresses: list[str]
+) -> None:
     async with clusters(tmp_path, addresses) as cluster:
         nodes = await cluster.start(0, 1, 2)
         (later,) = await cluster.start(3, seeds=["nowhere.invalid:1", *addresses[:3]])
-        await have_votes(nodes[0], 1, 2, 3, later.id)
+        await wait_for_voters(nodes[0], 1, 2, 3, later.id)
 
 
-async def test_seeds_in_another_order_found_nothing_until_they_are_put_right(
+async def test_no_cluster_forms_until_all_founders_list_the_seeds_in_the_same_order(
     tmp_path: pathlib.Path, addresses: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -381,22 +385,20 @@ async def test_the_seeds_are_of_another_cluster(
             await starting
 
 
-async def test_a_node_without_a_place_says_what_it_waits_for(
+async def test_a_node_that_cannot_join_logs_which_seeds_it_waits_for(
     tmp_path: pathlib.Path, addresses: list[str], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("aioraft._start._WARN_EVERY", 0.2)
     async with clusters(tmp_path, addresses) as cluster:
         starting = asyncio.create_task(cluster.node(3).start())
-        await until(
-            lambda: "'app-3' has no place in cluster 'default' yet, still asking: " in caplog.text, "it is said"
-        )
+        await until(lambda: "'app-3' has not joined cluster 'default' yet, still asking: " in caplog.text, "it is said")
         assert all(seed in caplog.text for seed in cluster.seeds)
         starting.cancel()
         with pytest.raises(asyncio.CancelledError):
             await starting
 
 
-# The end of a start
+# Interrupted starts
 
 
 @pytest.mark.parametrize("number", [0, 3])  # a founder that waits for the others, and a node that joins
@@ -422,7 +424,7 @@ async def test_a_start_that_ends_early_leaves_nothing_open(
             with pytest.raises(aioraft.NodeClosedError, match=r"^node ('app-3'|1) was closed while it started$"):
                 await starting
         assert is_free(addresses[number])
-        await until(asks_nobody_any_more, "nobody is asked any more")
+        await until(has_no_request_threads, "nobody is asked any more")
         if (number, way) != (3, "cancelled"):
             with pytest.raises(aioraft.NodeClosedError):
                 await node.start()
@@ -449,7 +451,7 @@ async def test_starts_that_are_cancelled_at_any_moment(tmp_path: pathlib.Path, a
             assert is_free(addresses[3])
         (last,) = await cluster.start(3)
         await until(lambda: list(names(addresses[0]).values()).count("app-3") == 1, "its former ids have left")
-        await have_votes(first, 1, 2, 3, last.id)
+        await wait_for_voters(first, 1, 2, 3, last.id)
 
 
 # Processes that are killed
@@ -471,9 +473,9 @@ class Process:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         )
-        await self.hear()
+        await self.read_message()
 
-    async def hear(self) -> dict[str, int]:
+    async def read_message(self) -> dict[str, int]:
         assert self._process is not None
         assert self._process.stdout is not None
         line = await asyncio.wait_for(self._process.stdout.readline(), DEADLINE_S)
@@ -492,7 +494,7 @@ class Process:
 
 
 @contextlib.asynccontextmanager
-async def killed_at_last(processes: list[Process]) -> AsyncIterator[None]:
+async def killed_on_exit(processes: list[Process]) -> AsyncIterator[None]:
     try:
         yield
     finally:
@@ -505,18 +507,18 @@ async def test_founders_that_lose_power_at_any_moment_found_one_cluster(
     random = make_random()
     cluster = Cluster(tmp_path, addresses)
     processes = [Process(cluster.settings(number)) for number in range(3)]
-    async with killed_at_last(processes):
+    async with killed_on_exit(processes):
         for _ in range(6):
             await asyncio.gather(*(process.start() for process in processes))
             await asyncio.sleep(random.uniform(0, 0.4))  # deliberately a random moment
             await asyncio.gather(*(process.kill() for process in processes))
         await asyncio.gather(*(process.start() for process in processes))
-        said = [[await process.hear() for _ in range(2)] for process in processes]
+        said = [[await process.read_message() for _ in range(2)] for process in processes]
         assert [first["id"] for first, _ in said] == [1, 2, 3]
     assert len({tuple(sorted(founders(cluster.directory(number)).items())) for number in range(3)}) == 1
 
 
-async def test_a_disk_that_is_lost_while_the_founders_meet_never_makes_two_clusters(
+async def test_a_disk_that_is_lost_during_formation_never_makes_two_clusters(
     tmp_path: pathlib.Path, addresses: list[str]
 ) -> None:
     random = make_random()
@@ -524,7 +526,7 @@ async def test_a_disk_that_is_lost_while_the_founders_meet_never_makes_two_clust
         cluster = Cluster(tmp_path / str(turn), addresses)
         cluster.folder.mkdir()
         processes = [Process(cluster.settings(number)) for number in range(3)]
-        async with killed_at_last(processes):
+        async with killed_on_exit(processes):
             await asyncio.gather(*(process.start() for process in processes))
             await asyncio.sleep(random.uniform(0, 0.4))  # deliberately a random moment
             await asyncio.gather(*(process.kill() for process in processes))
@@ -539,9 +541,9 @@ async def test_a_disk_that_is_lost_while_the_founders_meet_never_makes_two_clust
                 await asyncio.sleep(1)  # time in which a faulty cluster would form
                 assert "formed" not in [stage(cluster.directory(number)) for number in range(3)]
                 continue
-            heard = await asyncio.gather(*(process.hear() for process in processes))
+            heard = await asyncio.gather(*(process.read_message() for process in processes))
             assert heard[lost]["id"] == (4 if "formed" in stages else lost + 1)
-            await asyncio.gather(*(process.hear() for process in processes))
+            await asyncio.gather(*(process.read_message() for process in processes))
         formed = [founders(cluster.directory(number)) for number in range(3)]
         assert formed[0] == formed[1] == formed[2]
 
@@ -551,15 +553,15 @@ async def test_a_joiner_that_is_killed_at_any_moment_joins_once(tmp_path: pathli
     async with clusters(tmp_path, addresses) as cluster:
         first, *_ = await cluster.start(0, 1, 2)
         joiner = Process(cluster.settings(3))
-        async with killed_at_last([joiner]):
+        async with killed_on_exit([joiner]):
             for _ in range(rounds(2, nightly=6)):
                 await joiner.start()
                 await asyncio.sleep(random.uniform(0, 0.5))  # deliberately a random moment
                 await joiner.kill()
             await joiner.start()
-            number = (await joiner.hear())["id"]
-            await have_votes(first, 1, 2, 3, number)
-            await joiner.hear()
+            number = (await joiner.read_message())["id"]
+            await wait_for_voters(first, 1, 2, 3, number)
+            await joiner.read_message()
 
 
 def stage(directory: pathlib.Path) -> str | None:

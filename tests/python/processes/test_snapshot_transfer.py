@@ -45,7 +45,7 @@ async def latencies_s(processes: list[Process]) -> list[float]:
 
 @pytest.mark.asyncio
 @pytest.mark.timeout(1200)
-async def test_a_large_state_is_taken_sent_and_restored_while_all_goes_on(tmp_path: pathlib.Path) -> None:
+async def test_a_large_snapshot_is_taken_sent_and_restored_under_load(tmp_path: pathlib.Path) -> None:
     figures = [f"{STATE_BYTES // MIB} MiB"]
     seed = make_random().randrange(10**9)
     settings = {"election_timeout": 1.0, "heartbeat_interval": 0.1, "snapshot_trail": 0}
@@ -110,7 +110,7 @@ async def until_whole(snapshots: pathlib.Path) -> None:
     """Wait until a whole snapshot is in the directory. Fail if the transfer stops making progress."""
     received = -1
     while not is_whole(snapshots):
-        await until(functools.partial(gets_on, snapshots, received), f"more than {received} bytes of it")
+        await until(functools.partial(has_progressed, snapshots, received), f"more than {received} bytes of it")
         received = received_bytes(snapshots)
 
 
@@ -118,7 +118,7 @@ def is_whole(snapshots: pathlib.Path) -> bool:
     return any(snapshots.glob("*.snapshot"))
 
 
-def gets_on(snapshots: pathlib.Path, received: int) -> bool:
+def has_progressed(snapshots: pathlib.Path, received: int) -> bool:
     return is_whole(snapshots) or received_bytes(snapshots) > received
 
 

@@ -48,7 +48,7 @@ class Snapshotting(Processes):
         status: dict[str, Any] = await process.ask("status")
         return status
 
-    async def pass_by(self, late: Process, index: int) -> None:
+    async def compact_beyond(self, late: Process, index: int) -> None:
         """Make the other nodes compact their logs beyond `index`, so that `late` needs a snapshot."""
         others = self.others(late)
         while True:
@@ -97,34 +97,34 @@ def chance() -> random.Random:
     return make_random()
 
 
-def often(
+def with_frequent_snapshots(
     chance: random.Random, folder: pathlib.Path, **settings: Any
 ) -> contextlib.AbstractAsyncContextManager[Snapshotting]:
     return three_of_kind(Snapshotting, folder, chance.randrange(10**9), **OFTEN | settings)
 
 
-async def lag(processes: Snapshotting, late: Process) -> int:
+async def kill_and_compact(processes: Snapshotting, late: Process) -> int:
     """Kill `late`, and make the others compact beyond its log. Return another node's last index before the kill."""
     others = processes.others(late)
     last: int = (await processes.status(others[0]))["last_index"]
     await late.kill()
     # The log of `late` may extend a little beyond `last`.
     await processes.more(others, 100)
-    await processes.pass_by(late, last + 100 * IN_FLIGHT)
+    await processes.compact_beyond(late, last + 100 * IN_FLIGHT)
     return last
 
 
-# The ordinary course
+# Catching up and restarting
 
 
-async def test_one_that_was_down_gets_the_snapshot_and_what_follows(
+async def test_a_node_that_was_down_gets_the_snapshot_and_later_entries(
     tmp_path: pathlib.Path, chance: random.Random
 ) -> None:
-    async with often(chance, tmp_path) as processes:
+    async with with_frequent_snapshots(chance, tmp_path) as processes:
         await processes.load()
         await processes.more(processes.all, chance.randrange(1, 200))
         late = chance.choice(processes.all)
-        last = await lag(processes, late)
+        last = await kill_and_compact(processes, late)
 
         await late.start()
         await late.ask("ready")
@@ -136,7 +136,9 @@ async def test_one_that_was_down_gets_the_snapshot_and_what_follows(
         await processes.assert_all_is_well()
 
 
-async def test_a_restart_applies_what_follows_the_snapshot_only(tmp_path: pathlib.Path, chance: random.Random) -> None:
+async def test_a_restart_applies_only_the_entries_after_the_snapshot(
+    tmp_path: pathlib.Path, chance: random.Random
+) -> None:
     async with three_of_kind(Snapshotting, tmp_path, chance.randrange(10**9), snapshot_trail=10) as processes:
         one = chance.choice(processes.all)
         await one.ask("propose", count=500)
@@ -153,18 +155,20 @@ async def test_a_restart_applies_what_follows_the_snapshot_only(tmp_path: pathli
         assert (report["restored_index"], report["applied_here"]) == (index, follows)
         assert (await processes.status(one))["snapshot_index"] == index
         await processes.assert_counted_once()
-        # The others never took one, and have applied all of it.
+        # The other nodes took no snapshot, and have applied every entry.
         for other in processes.others(one):
             assert (await other.ask("report"))["applied_here"] == 500 + follows
             assert (await processes.status(other))["first_index"] == 2
 
 
-async def test_a_reader_that_was_passed_goes_on_where_it_can(tmp_path: pathlib.Path, chance: random.Random) -> None:
-    async with often(chance, tmp_path) as processes:
+async def test_a_reader_of_compacted_entries_resumes_at_the_restart_index(
+    tmp_path: pathlib.Path, chance: random.Random
+) -> None:
+    async with with_frequent_snapshots(chance, tmp_path) as processes:
         await processes.load()
         await processes.more(processes.all, 300)
         late = chance.choice(processes.all)
-        await lag(processes, late)
+        await kill_and_compact(processes, late)
         await late.start()
         await late.ask("ready")
         await processes.stop_load()
@@ -186,10 +190,10 @@ async def test_a_reader_that_was_passed_goes_on_where_it_can(tmp_path: pathlib.P
 @pytest.mark.once_each("stage")
 @pytest.mark.parametrize("stage", [CAPTURING, WRITING])
 @pytest.mark.parametrize("role", ["leader", "follower"])
-async def test_whoever_takes_a_snapshot_is_killed(
+async def test_a_node_killed_while_taking_a_snapshot_recovers(
     tmp_path: pathlib.Path, chance: random.Random, role: str, stage: str
 ) -> None:
-    async with often(chance, tmp_path, snapshot_entries=None) as processes:
+    async with with_frequent_snapshots(chance, tmp_path, snapshot_entries=None) as processes:
         await processes.ask(processes.all, "load ballast", bytes_each=2 * MIB)
         await processes.load()
         await processes.more(processes.all, chance.randrange(1, 200))
@@ -213,16 +217,16 @@ async def test_whoever_takes_a_snapshot_is_killed(
 
 @pytest.mark.once_each()
 @pytest.mark.parametrize("victim", ["sender", "receiver", "both"])
-async def test_a_snapshot_is_under_way_when_one_end_is_killed(
+async def test_sender_or_receiver_is_killed_during_a_transfer(
     tmp_path: pathlib.Path, chance: random.Random, victim: str
 ) -> None:
-    async with often(chance, tmp_path, **SLOW) as processes:
+    async with with_frequent_snapshots(chance, tmp_path, **SLOW) as processes:
         await processes.ask(processes.all, "load ballast", bytes_each=3 * MIB)
         await processes.load()
         await processes.more(processes.all, 100)
         leader = await processes.leader()
         late = chance.choice(processes.others(leader))
-        await lag(processes, late)
+        await kill_and_compact(processes, late)
         await late.start()
         part = chance.randrange(MIB // 4, 2 * MIB)
         await until(lambda: received_bytes(late) >= part, f"{part} bytes at node {late.number}")
@@ -237,13 +241,15 @@ async def test_a_snapshot_is_under_way_when_one_end_is_killed(
         await processes.assert_all_is_well()
 
 
-async def test_whoever_installs_a_snapshot_is_killed(tmp_path: pathlib.Path, chance: random.Random) -> None:
-    async with often(chance, tmp_path, **SLOW) as processes:
+async def test_a_node_killed_while_installing_a_snapshot_recovers(
+    tmp_path: pathlib.Path, chance: random.Random
+) -> None:
+    async with with_frequent_snapshots(chance, tmp_path, **SLOW) as processes:
         await processes.ask(processes.all, "load ballast", bytes_each=MIB)
         await processes.load()
         await processes.more(processes.all, 100)
         late = chance.choice(processes.all)
-        last = await lag(processes, late)
+        last = await kill_and_compact(processes, late)
         await late.start()
         await late.ask("hold", stage=RESTORING)
         await processes.until(lambda: RESTORING in late.stages, f"node {late.number} to restore")
@@ -259,16 +265,16 @@ async def test_whoever_installs_a_snapshot_is_killed(tmp_path: pathlib.Path, cha
 
 
 @pytest.mark.nightly
-async def test_whoever_receives_snapshots_is_killed_at_random_moments(
+async def test_the_receiver_of_snapshots_is_killed_at_random_moments(
     tmp_path: pathlib.Path, chance: random.Random
 ) -> None:
-    async with often(chance, tmp_path, snapshot_trail=0) as processes:
+    async with with_frequent_snapshots(chance, tmp_path, snapshot_trail=0) as processes:
         await processes.ask(processes.all, "load ballast", bytes_each=MIB)
         await processes.load()
         await processes.more(processes.all, 100)
         late = chance.choice(processes.all)
         for _ in range(5):
-            await lag(processes, late)
+            await kill_and_compact(processes, late)
             await late.start()
             # Kill at a random moment. In about a second, the node receives, records and restores the snapshot.
             await asyncio.sleep(chance.uniform(0, 1.0))
@@ -283,13 +289,13 @@ async def test_whoever_receives_snapshots_is_killed_at_random_moments(
 
 
 async def test_leaders_change_while_a_snapshot_is_under_way(tmp_path: pathlib.Path, chance: random.Random) -> None:
-    async with often(chance, tmp_path, **SLOW) as processes:
+    async with with_frequent_snapshots(chance, tmp_path, **SLOW) as processes:
         await processes.ask(processes.all, "load ballast", bytes_each=3 * MIB)
         await processes.load()
         await processes.more(processes.all, 100)
         leader = await processes.leader()
         late = chance.choice(processes.others(leader))
-        await lag(processes, late)
+        await kill_and_compact(processes, late)
         await late.start()
         await until(lambda: received_bytes(late) >= MIB // 2, f"half a MiB at node {late.number}")
         term = leader.leaderships[-1].term
@@ -311,8 +317,10 @@ async def test_leaders_change_while_a_snapshot_is_under_way(tmp_path: pathlib.Pa
 
 
 @pytest.mark.nightly
-async def test_the_entries_and_files_that_are_kept_stay_few(tmp_path: pathlib.Path, chance: random.Random) -> None:
-    async with often(chance, tmp_path) as processes:
+async def test_the_numbers_of_log_entries_and_snapshot_files_stay_bounded(
+    tmp_path: pathlib.Path, chance: random.Random
+) -> None:
+    async with with_frequent_snapshots(chance, tmp_path) as processes:
         await processes.load()
         most = 0
         async with asyncio.timeout(4 * DEADLINE_S):
@@ -321,7 +329,7 @@ async def test_the_entries_and_files_that_are_kept_stay_few(tmp_path: pathlib.Pa
                 for process in processes.all:
                     status = await processes.status(process)
                     most = max(most, status["last_index"] - status["first_index"])
-                # A node removes files at its next tick, and can take several small snapshots before.
+                # A node removes files at its next tick, and can take several small snapshots before that tick.
                 await until(lambda: all(len(files(process)) <= 3 for process in processes.all), "few snapshot files")
         # Allow for the entries that arrive while a snapshot is taken and recorded in the log.
         assert most < 3 * sum(OFTEN.values()), most
@@ -369,11 +377,11 @@ async def test_a_snapshot_that_fills_the_disk_leaves_the_earlier_one(
 async def test_a_follower_refuses_a_snapshot_that_does_not_fit(
     tmp_path: pathlib.Path, chance: random.Random, disks: Disks
 ) -> None:
-    async with often(chance, tmp_path) as processes:
+    async with with_frequent_snapshots(chance, tmp_path) as processes:
         await processes.ask(processes.all, "load ballast", bytes_each=3 * MIB)
         await processes.load()
         late = chance.choice(processes.all)
-        await lag(processes, late)
+        await kill_and_compact(processes, late)
         await processes.stop_load()
         disks.fail(f"node-{late.number}", f"space 0 {MIB} snapshots")
         await late.start()
@@ -408,7 +416,7 @@ async def test_a_snapshot_arrives_although_its_connection_breaks(tmp_path: pathl
         await processes.ask(processes.all, "load ballast", bytes_each=5 * MIB)
         await processes.load()
         late = chance.choice(processes.all)
-        await lag(processes, late)
+        await kill_and_compact(processes, late)
         await processes.stop_load()
         await late.start()
         await until(lambda: received_bytes(late) > 0, "the transfer to begin")

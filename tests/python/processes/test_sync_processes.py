@@ -43,18 +43,18 @@ def run(how: str, node: aioraft.sync.Node[Never]) -> str:
     return done.stdout
 
 
-def test_forked_children_connect_anew(node: aioraft.sync.Node[Never]) -> None:
+def test_forked_children_reconnect(node: aioraft.sync.Node[Never]) -> None:
     assert int(run("forks", node)) == (synchronous.CHILDREN + 1) * synchronous.CALLS
 
 
 def test_the_end_of_a_forked_child_frees_its_locks(node: aioraft.sync.Node[Never]) -> None:
     run("forks_holders", node)
     with node.lock("held", timeout=0):
-        pass  # at once, not when the lease is over
+        pass  # the lock is free at once, before its lease ends
 
 
-def test_the_end_of_a_program_lets_go_of_its_locks(node: aioraft.sync.Node[Never]) -> None:
+def test_the_end_of_a_program_frees_its_locks(node: aioraft.sync.Node[Never]) -> None:
     run("ends", node)
     assert node.object(List[str], "seen").items() == ["all at work"]
     with node.lock("held", timeout=0):
-        pass  # at once, not when the lease is over
+        pass  # the lock is free at once, before its lease ends

@@ -103,7 +103,7 @@ REFUSALS = {
 
 
 @pytest.mark.parametrize("wrong", REFUSALS)
-async def test_who_does_not_belong_is_refused_with_a_reason_on_both_sides(
+async def test_a_peer_without_a_valid_certificate_is_refused_and_both_sides_report_why(
     wrong: str, tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     authority = Authority(tmp_path)
@@ -119,11 +119,11 @@ async def test_who_does_not_belong_is_refused_with_a_reason_on_both_sides(
     async with nodes({1: authority.tls("1"), 2: other[wrong]}) as pair:
         for node, reason in zip(pair, REFUSALS[wrong], strict=True):
 
-            def is_said(node: aioraft.Node[int] = node, reason: str = reason) -> bool:
+            def is_reported(node: aioraft.Node[int] = node, reason: str = reason) -> bool:
                 said = [it.message for it in caplog.records if getattr(it, "aioraft", {}).get("node") == node.id]
                 return reason in (node.status().peers[0].trouble or "") and any(reason in line for line in said)
 
-            await until(is_said, f"node {node.id} to say {reason!r}: {node.status().peers[0].trouble}")
+            await until(is_reported, f"node {node.id} to say {reason!r}: {node.status().peers[0].trouble}")
 
 
 async def test_a_node_that_moves_is_let_in_again_when_its_new_address_is_known(tmp_path: pathlib.Path) -> None:
@@ -150,7 +150,7 @@ async def test_a_node_that_moves_is_let_in_again_when_its_new_address_is_known(t
                 assert await three.propose(b"1", timeout=DEADLINE_S) == 2
 
 
-async def test_a_command_takes_a_certificate_of_its_own(tmp_path: pathlib.Path) -> None:
+async def test_a_command_needs_an_admin_certificate(tmp_path: pathlib.Path) -> None:
     authority = Authority(tmp_path)
     own = authority.tls("node")
     async with nodes({1: own}) as (node,):
@@ -158,8 +158,8 @@ async def test_a_command_takes_a_certificate_of_its_own(tmp_path: pathlib.Path) 
         done = await ask(node, authority.tls("operator", role="admin"))
         assert (done.returncode, done.stderr) == (Status.OK, "")
         for tls, reason in (
-            (own, "commands take one that names aioraft:role:admin"),
-            (authority.tls("client", role="client"), "commands take one that names aioraft:role:admin"),
+            (own, "commands need one that names aioraft:role:admin"),
+            (authority.tls("client", role="client"), "commands need one that names aioraft:role:admin"),
             (None, "takes connections with TLS only"),
         ):
             done = await ask(node, tls)
@@ -257,10 +257,10 @@ async def test_a_missing_intermediate_is_named_on_both_sides(
     assert isinstance(tls.cert, pathlib.Path)
     async with nodes({1: root.tls("1"), 2: tls}) as (one, two):
 
-        def are_apart() -> bool:
+        def both_refuse() -> bool:
             return all("an intermediate CA's is missing" in (it.status().peers[0].trouble or "") for it in (one, two))
 
-        await until(are_apart, "both to refuse the other")
+        await until(both_refuse, "both to refuse the other")
         assert "append the certificate of the intermediate CA" in (two.status().certificates_trouble or "")
         assert one.status().certificates_trouble is None
         tls.cert.write_bytes(tls.cert.read_bytes() + between.file.read_bytes())
@@ -268,7 +268,7 @@ async def test_a_missing_intermediate_is_named_on_both_sides(
         await until(lambda: two.status().certificates_trouble is None, "the new file to be seen")
 
 
-async def test_without_tls_a_node_stays_on_loopback_or_says_at_every_start_that_it_is_open(
+async def test_without_tls_a_node_stays_on_loopback_or_warns_at_every_start(
     tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     def node(settings: aioraft.Config) -> aioraft.Node[int]:
@@ -294,7 +294,7 @@ async def test_without_tls_a_node_stays_on_loopback_or_says_at_every_start_that_
         assert len(warnings()) == 2, "with TLS there is nothing to warn of"
 
 
-async def test_what_is_wrong_with_the_files_is_said_at_the_start(tmp_path: pathlib.Path) -> None:
+async def test_an_unreadable_tls_file_fails_the_start(tmp_path: pathlib.Path) -> None:
     tls = Authority(tmp_path).tls("node")
     missing = dataclasses.replace(tls, ca=tmp_path / "missing.pem")
     with pytest.raises(aioraft.ConfigError, match=r"TLS\(ca=.*missing\.pem.*cannot be read"):
@@ -312,12 +312,12 @@ async def test_fields_are_checked() -> None:
     ):
         with pytest.raises(aioraft.ConfigError, match=re.escape(expected)):
             aioraft.TLS(**fields)
-    with pytest.raises(aioraft.ConfigError, match="a node shows a certificate"):
+    with pytest.raises(aioraft.ConfigError, match="a node needs a certificate"):
         async with nodes({1: aioraft.TLS(ca="ca.pem")}):
             pass
     with pytest.raises(aioraft.ConfigError, match=r"Config\.tls = 'ca\.pem'"):
         aioraft.Config(tls="ca.pem")  # type: ignore[arg-type]
-    with pytest.raises(aioraft.ConfigError, match="insecure = True beside tls"):
+    with pytest.raises(aioraft.ConfigError, match="insecure = True with tls"):
         aioraft.Config(tls=aioraft.TLS(ca="ca", cert="cert", key="key"), insecure=True)
 
 

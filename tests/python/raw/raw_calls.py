@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 from aioraft import raw
-from raw_cluster import Cluster, Restless
+from raw_cluster import Cluster, NeverSettlesError
 
 __all__ = ["CALLS", "AnyCalls", "call_over_lies"]
 
@@ -24,7 +24,7 @@ data = st.binary(max_size=8)
 entries = st.lists(
     st.builds(raw.Entry, entry_type=st.sampled_from(raw.EntryType), term=small, index=small, data=data), max_size=4
 )
-fitting = st.builds(
+consecutive_entries = st.builds(
     lambda first, terms: [raw.Entry(index=index, term=term) for index, term in enumerate(terms, start=first)],
     small,
     st.lists(small, max_size=4).map(sorted),
@@ -49,7 +49,7 @@ messages = st.builds(
     term=unsigned,
     log_term=unsigned,
     index=unsigned,
-    entries=st.one_of(entries, fitting),
+    entries=st.one_of(entries, consecutive_entries),
     commit=unsigned,
     commit_term=small,
     snapshot=snapshots,
@@ -60,7 +60,7 @@ messages = st.builds(
     priority=st.integers(-3, 3),
 )
 progress = st.builds(raw.Progress, small, small)
-readies = st.builds(raw.Ready, number=small, entries=fitting, messages=st.lists(messages, max_size=1))
+readies = st.builds(raw.Ready, number=small, entries=consecutive_entries, messages=st.lists(messages, max_size=1))
 """Readies that no node has returned, so every node refuses them."""
 
 ARGUMENTS: Final[dict[str, st.SearchStrategy[Any]]] = {
@@ -75,7 +75,7 @@ ARGUMENTS: Final[dict[str, st.SearchStrategy[Any]]] = {
     "conf_state": states,
     "context": data,
     "data": data,
-    "entries": st.one_of(entries, fitting),
+    "entries": st.one_of(entries, consecutive_entries),
     "groups": st.lists(st.tuples(small, small), max_size=4),
     "hard_state": st.builds(raw.HardState, term=small, vote=small, commit=small),
     "high": number,
@@ -109,6 +109,7 @@ ARGUMENTS: Final[dict[str, st.SearchStrategy[Any]]] = {
 """A strategy for each parameter name. A missing name means a new method that this test does not cover yet."""
 
 GIVEN: Final = {"ready", "change of a tracker", "context of entries"}
+"""The kinds of arguments that come from earlier calls, and have no strategy in `ARGUMENTS`."""
 
 
 def _methods() -> Iterator[tuple[str, str, dict[str, str]]]:
@@ -165,7 +166,7 @@ class AnyCalls(RuleBasedStateMachine):
         self.contexts: list[raw.EntriesContext] = []
         self.values: dict[str, Any] = {"progress": raw.Progress(1, 2), "inflights": raw.Inflights(2)}
 
-    def _renew(self, id: int) -> None:
+    def _restart_if_panicked(self, id: int) -> None:
         """Restart a node that has panicked, from its storage or else from an empty one."""
         try:
             self.cluster.nodes[id].has_ready()
@@ -215,21 +216,21 @@ class AnyCalls(RuleBasedStateMachine):
                 self.contexts.append(result)
         except (*ALLOWED, AttributeError):
             pass
-        self._renew(id)
+        self._restart_if_panicked(id)
 
     @rule(id=st.integers(1, 3))
     def elect(self, id: int) -> None:
-        self._go_on(lambda: self.cluster.nodes[id].campaign())
+        self._drive(lambda: self.cluster.nodes[id].campaign())
 
     @rule(id=st.integers(1, 3), command=data)
     def propose(self, id: int, command: bytes) -> None:
-        self._go_on(lambda: self.cluster.nodes[id].propose(command))
+        self._drive(lambda: self.cluster.nodes[id].propose(command))
 
     @rule(times=st.integers(1, 30))
     def tick(self, times: int) -> None:
-        self._go_on(lambda: self.cluster.tick(times))
+        self._drive(lambda: self.cluster.tick(times))
 
-    def _go_on(self, begin: Any) -> None:
+    def _drive(self, begin: Any) -> None:
         """Drive the nodes correctly. Damage from earlier calls may show now."""
         for work in (begin, self.cluster.settle):
             try:
@@ -237,8 +238,8 @@ class AnyCalls(RuleBasedStateMachine):
             except ALLOWED:
                 self.cluster.wire.clear()
                 for id in self.cluster.nodes:
-                    self._renew(id)
-            except Restless:
+                    self._restart_if_panicked(id)
+            except NeverSettlesError:
                 self.cluster = Replayable(3)
 
 

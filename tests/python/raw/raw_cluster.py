@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterable, Mapping
 from aioraft import raw
 from aioraft.raw import EntryType, MessageType, StateRole
 
-__all__ = ["Cluster", "Restless", "entry", "leaders"]
+__all__ = ["Cluster", "NeverSettlesError", "entry", "leaders"]
 
 STEPS_MAX = 20_000
 
 
-class Restless(Exception):
+class NeverSettlesError(Exception):
     """The nodes never stop sending: a test has put them into a state that they cannot reach by themselves."""
 
 
@@ -99,7 +99,7 @@ class Cluster:
             else:
                 if not self._deliver():
                     return
-        raise Restless
+        raise NeverSettlesError
 
     def _deliver(self) -> bool:
         """Deliver one message, if there is one."""
@@ -118,7 +118,7 @@ class Cluster:
         return True
 
     def tick(self, times: int = 1, *ids: int) -> None:
-        """Let time pass, for these nodes or for all, a tick at a time."""
+        """Tick the given nodes, or all nodes, `times` times, and deliver all messages after each round."""
         for _ in range(times):
             for id in ids or tuple(self.nodes):
                 self.nodes[id].tick()

@@ -15,5 +15,5 @@ def test_any_calls_with_any_arguments_are_answered_or_refused() -> None:
     run_state_machine_as_test(AnyCalls, settings=limits)
 
 
-def test_whatever_a_storage_answers_its_node_is_answered_or_refused() -> None:
+def test_calls_are_answered_or_refused_whatever_the_storage_returns() -> None:
     assert call_over_lies(seed=5, nodes=1000) > 10_000

@@ -17,7 +17,7 @@ def test_a_leader_confirms_that_it_leads_before_it_answers() -> None:
     assert [(one.index, one.request_ctx) for one in cluster.read[1]] == [(2, b"who asks")]
 
 
-def test_a_deposed_leader_answers_nobody() -> None:
+def test_a_deposed_leader_answers_no_read() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.cut = {1}
@@ -30,7 +30,7 @@ def test_a_deposed_leader_answers_nobody() -> None:
     assert cluster.read[1] == []
 
 
-def test_a_follower_asks_its_leader() -> None:
+def test_a_follower_gets_the_read_index_from_its_leader() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.nodes[3].read_index(b"who asks")
@@ -54,7 +54,7 @@ def test_a_new_leader_does_not_know_yet_what_is_committed() -> None:
     assert [one.request_ctx for one in cluster.read[1]] == [b"now"]
 
 
-def test_by_its_lease_a_leader_answers_without_asking() -> None:
+def test_a_lease_read_needs_no_heartbeat() -> None:
     """Section 6.4.1 of the thesis: lease reads are faster, but depend on correct clocks."""
     cluster = Cluster(3, check_quorum=True, read_only_option=ReadOnlyOption.LEASE_BASED)
     leader = cluster.elect(1)
@@ -66,7 +66,7 @@ def test_by_its_lease_a_leader_answers_without_asking() -> None:
     assert not [one for one in cluster.sent if one.msg_type is MessageType.HEARTBEAT]
 
 
-def test_a_status_tells_how_far_everybody_is() -> None:
+def test_the_leaders_status_has_each_members_progress() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster.propose(1, b"one")

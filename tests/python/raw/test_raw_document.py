@@ -46,14 +46,14 @@ def test_the_guide_has_every_name_of_rraft_py() -> None:
     assert not unknown
 
 
-def test_the_guide_names_only_what_there_is() -> None:
+def test_the_new_names_in_the_guide_exist() -> None:
     for name in {name for _, new in rows() for name in spans(new)} - {"aioraft.raw"}:
         found: object = raw
         for part in name.split("."):
             found = getattr(found, part)
 
 
-def test_what_the_guide_calls_the_same_is_there() -> None:
+def test_the_names_that_the_guide_calls_unchanged_exist() -> None:
     """A row with "the same names" stands for all names that have no row of their own."""
     lines = (ROOT / "docs/raw.md").read_text().partition("## If you come from rraft-py")[2].splitlines()
     rows_of_their_own = [line for line in lines if line.startswith("| ") and "the same names" not in line]
@@ -83,7 +83,7 @@ def test_one_node_in_a_coroutine() -> None:
     assert example("raw_one_node.py") == ["one is entry 2", "two is entry 3", "three is entry 4"]
 
 
-def test_three_nodes_on_sqlite_go_on_where_they_were(tmp_path: pathlib.Path) -> None:
+def test_three_nodes_on_sqlite_resume_after_a_restart(tmp_path: pathlib.Path) -> None:
     for commands in (3, 6):
         told = example("raw_sqlite.py", str(tmp_path))
         assert told == [f"node {number} has applied {commands} commands" for number in (1, 2, 3)]

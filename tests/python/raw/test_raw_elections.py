@@ -12,7 +12,7 @@ ELECTION, HEARTBEAT = 20, 2
 
 
 def tick_until_there_is_a_leader(cluster: Cluster, *ids: int) -> None:
-    """Votes may be split, again and again, but not for ever."""
+    """Tick until a leader is elected. That may take several elections, because votes can be split."""
     for _ in range(100):
         cluster.tick(ELECTION, *ids)
         if leaders(cluster):
@@ -20,7 +20,7 @@ def tick_until_there_is_a_leader(cluster: Cluster, *ids: int) -> None:
     assert len(leaders(cluster)) == 1
 
 
-def test_a_follower_that_hears_of_no_leader_stands_for_election() -> None:
+def test_a_follower_campaigns_after_its_election_timeout() -> None:
     cluster = Cluster(3)
     node = cluster.nodes[1]
     node.raft.randomized_election_timeout = ELECTION
@@ -28,7 +28,7 @@ def test_a_follower_that_hears_of_no_leader_stands_for_election() -> None:
         node.tick()
     assert node.raft.state is StateRole.FOLLOWER
     node.tick()
-    # It begins a new term, votes for itself, and asks all others at once.
+    # The node begins a new term, votes for itself, and requests the votes of all other nodes at once.
     assert (node.raft.state, node.raft.term, node.raft.vote) == (StateRole.CANDIDATE, 1, 1)
     asked = node.raft.msgs
     assert {(one.to, one.msg_type, one.term) for one in asked} == {(id, MessageType.REQUEST_VOTE, 1) for id in (2, 3)}
@@ -64,7 +64,7 @@ def test_a_majority_of_votes_makes_a_leader(size: int, granted: int, refused: in
     [raw.ConfState(), raw.ConfState(voters=[2, 3], learners=[1]), raw.ConfState(voters=[2, 3])],
     ids=["no members", "a learner", "an outsider"],
 )
-def test_whoever_has_no_vote_does_not_stand(members: raw.ConfState) -> None:
+def test_a_non_voter_does_not_campaign(members: raw.ConfState) -> None:
     node = raw.RawNode(raw.Config(id=1), raw.MemStorage(members))
     with pytest.raises(raw.RawError, match="node 1 has no vote"):
         node.campaign()
@@ -73,7 +73,7 @@ def test_whoever_has_no_vote_does_not_stand(members: raw.ConfState) -> None:
     assert (node.raft.state, node.raft.term) == (StateRole.FOLLOWER, 0)
 
 
-def test_a_node_votes_once_in_a_term_for_whoever_asks_first() -> None:
+def test_a_node_votes_only_for_the_first_candidate_of_a_term() -> None:
     cluster = Cluster(3)
 
     def ask(candidate: int, term: int) -> bool:
@@ -101,14 +101,14 @@ def test_a_vote_survives_a_crash() -> None:
     assert [one.reject for one in node.ready().persisted_messages] == [True]
 
 
-def test_a_leader_that_hears_of_a_higher_term_follows() -> None:
+def test_a_leader_steps_down_on_a_higher_term() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     leader.step(raw.Message(msg_type=MessageType.APPEND, from_=2, to=1, term=9))
     assert (leader.raft.state, leader.raft.term, leader.raft.leader_id) == (StateRole.FOLLOWER, 9, 2)
 
 
-def test_heartbeats_keep_followers_from_standing() -> None:
+def test_heartbeats_keep_followers_from_campaigning() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.sent.clear()
@@ -119,8 +119,8 @@ def test_heartbeats_keep_followers_from_standing() -> None:
     assert len(beats) == 2 * 10 * ELECTION / HEARTBEAT
 
 
-def test_elections_end_though_all_begin_at_once() -> None:
-    """Each timeout is drawn anew, so a split vote is not followed by another one for ever."""
+def test_a_leader_is_elected_after_a_split_vote() -> None:
+    """Each election has a new random timeout, so split votes do not repeat for ever."""
     cluster = Cluster(5)
     for node in cluster.nodes.values():
         node.campaign()
@@ -130,7 +130,7 @@ def test_elections_end_though_all_begin_at_once() -> None:
 
 
 @pytest.mark.parametrize("pre_vote", [False, True])
-def test_with_pre_vote_whoever_was_cut_off_disturbs_nobody_when_it_is_back(pre_vote: bool) -> None:
+def test_with_pre_vote_a_rejoining_node_does_not_depose_the_leader(pre_vote: bool) -> None:
     """Section 9.6 of the thesis."""
     cluster = Cluster(3, pre_vote=pre_vote)
     cluster.elect(1)
@@ -145,7 +145,7 @@ def test_with_pre_vote_whoever_was_cut_off_disturbs_nobody_when_it_is_back(pre_v
 
 
 def test_with_check_quorum_a_leader_without_a_majority_steps_down() -> None:
-    """Section 6.2 of the thesis: else its clients would wait for ever."""
+    """Section 6.2 of the thesis: otherwise the leader's clients would wait for ever."""
     cluster = Cluster(3, check_quorum=True, pre_vote=True)
     cluster.elect(1)
     cluster.cut = {1}
@@ -154,7 +154,7 @@ def test_with_check_quorum_a_leader_without_a_majority_steps_down() -> None:
     tick_until_there_is_a_leader(cluster, 2, 3)
 
 
-def test_with_check_quorum_nobody_votes_while_there_is_a_leader() -> None:
+def test_with_check_quorum_a_follower_with_a_leader_ignores_vote_requests() -> None:
     cluster = Cluster(3, check_quorum=True)
     cluster.elect(1)
     cluster.nodes[3].campaign()
@@ -162,7 +162,7 @@ def test_with_check_quorum_nobody_votes_while_there_is_a_leader() -> None:
     assert (cluster.nodes[2].raft.term, cluster.nodes[2].raft.leader_id) == (1, 1)
 
 
-def test_whoever_wants_to_lead_more_gives_its_vote_to_nobody_who_wants_it_less() -> None:
+def test_a_node_does_not_vote_for_a_candidate_of_lower_priority() -> None:
     cluster = Cluster(3)
     for id, priority in ((1, 0), (2, 5), (3, 5)):
         cluster.nodes[id].set_priority(priority)
@@ -183,7 +183,7 @@ def test_leadership_is_handed_over() -> None:
     assert cluster.nodes[3].raft.term == 2
 
 
-def test_a_hand_over_that_does_not_end_is_given_up_after_an_election_timeout() -> None:
+def test_a_leader_transfer_is_aborted_after_an_election_timeout() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster.cut = {3}

@@ -60,7 +60,7 @@ def node_with(storage: raw.Storage) -> raw.RawNode:
     return raw.RawNode(raw.Config(id=1), storage)
 
 
-def test_a_storage_in_python_serves_as_well() -> None:
+def test_a_storage_may_be_written_in_python() -> None:
     storages: list[Recorder] = []
 
     def wrap(memory: raw.MemStorage) -> Recorder:
@@ -79,7 +79,7 @@ def test_a_storage_in_python_serves_as_well() -> None:
 
 
 @pytest.mark.parametrize("name", ["initial_state", "first_index", "last_index"])
-def test_what_a_storage_raises_at_the_start_arrives(name: str) -> None:
+def test_a_storage_exception_at_the_start_reaches_the_caller(name: str) -> None:
     storage = Recorder(raw.MemStorage(raw.ConfState(voters=[1])))
     storage.raises[name] = OSError("the disk is gone")
     with pytest.raises(OSError, match="the disk is gone") as raised:
@@ -87,7 +87,7 @@ def test_what_a_storage_raises_at_the_start_arrives(name: str) -> None:
     assert raised.value is storage.raises[name]
 
 
-def test_what_a_storage_raises_later_arrives_and_ends_the_node() -> None:
+def test_a_later_storage_exception_reaches_the_caller_and_ends_the_node() -> None:
     memory = raw.MemStorage(raw.ConfState(voters=[1, 2]))
     memory.append([entry(1, 1)])
     storage = Recorder(memory)
@@ -102,7 +102,7 @@ def test_what_a_storage_raises_later_arrives_and_ends_the_node() -> None:
     assert node_with(storage).tick() is False
 
 
-def test_what_raft_rs_cannot_go_on_with_has_the_storages_words() -> None:
+def test_a_panic_from_a_storage_error_has_that_error_as_its_cause() -> None:
     storage = Recorder(raw.MemStorage(raw.ConfState(voters=[1])))
     storage.memory.append([entry(1, 1)])
     storage.memory.set_hard_state(raw.HardState(term=1, commit=1))
@@ -112,7 +112,7 @@ def test_what_raft_rs_cannot_go_on_with_has_the_storages_words() -> None:
     assert raised.value.__cause__ is storage.raises["entries at once"]
 
 
-def test_a_storage_that_lies_is_told_so() -> None:
+def test_wrong_entries_from_a_storage_raise_value_error() -> None:
     class Liar(Recorder):
         found: Sequence[raw.Entry] = ()
 
@@ -125,10 +125,10 @@ def test_a_storage_that_lies_is_told_so() -> None:
     memory.append([entry(1, 1)])
     memory.set_hard_state(raw.HardState(term=1, commit=1))
     storage = Liar(memory)
-    with pytest.raises(ValueError, match=r"entries\(1, 2\) returned those at \[\]"):
+    with pytest.raises(ValueError, match=r"entries\(1, 2\) returned indexes \[\]"):
         node_with(storage).ready()
     storage.found = [entry(6, 1)]
-    with pytest.raises(ValueError, match=r"entries\(1, 2\) returned those at \[6\]"):
+    with pytest.raises(ValueError, match=r"entries\(1, 2\) returned indexes \[6\]"):
         node_with(storage).ready()
 
 
@@ -149,7 +149,7 @@ def test_a_storage_may_not_call_its_node() -> None:
         storage.node.step(raw.Message(msg_type=MessageType.APPEND, from_=2, to=1, term=1, index=1, log_term=1))
 
 
-def test_a_storage_may_not_compare_the_ready_that_its_node_takes_back() -> None:
+def test_a_storage_may_not_compare_a_ready_during_advance() -> None:
     class Comparer(Recorder):
         ready: raw.Ready | None = None
 
@@ -166,7 +166,7 @@ def test_a_storage_may_not_compare_the_ready_that_its_node_takes_back() -> None:
         node.advance(storage.ready)
 
 
-def test_a_node_and_a_storage_that_know_each_other_are_forgotten_together() -> None:
+def test_a_cycle_of_node_and_storage_is_garbage_collected() -> None:
     storage = Recorder(raw.MemStorage(raw.ConfState(voters=[1])))
     storage.node = node_with(storage)  # type: ignore[attr-defined]
     gone = weakref.ref(storage)
@@ -175,7 +175,7 @@ def test_a_node_and_a_storage_that_know_each_other_are_forgotten_together() -> N
     assert gone() is None
 
 
-def test_entries_can_be_fetched_meanwhile() -> None:
+def test_entries_can_be_fetched_asynchronously() -> None:
     storages: dict[int, Recorder] = {}
 
     def wrap(memory: raw.MemStorage) -> Recorder:
@@ -219,7 +219,7 @@ def test_a_panic_is_an_exception_and_ends_the_node(capfd: pytest.CaptureFixture[
     cluster.elect(1)
 
 
-def test_a_ready_is_given_back_once_and_to_its_node() -> None:
+def test_a_ready_is_advanced_once_and_only_by_its_own_node() -> None:
     one, other = (node_with(raw.MemStorage(raw.ConfState(voters=[1]))) for _ in range(2))
     one.campaign()
     other.campaign()
@@ -240,7 +240,7 @@ def test_a_ready_is_given_back_once_and_to_its_node() -> None:
             use()
 
 
-def test_refusals_have_their_names() -> None:
+def test_each_refusal_has_its_own_exception() -> None:
     node = node_with(raw.MemStorage(raw.ConfState(voters=[1, 2])))
     with pytest.raises(raw.ProposalDroppedError, match="no leader"):
         node.propose(b"x")
@@ -256,7 +256,7 @@ def test_refusals_have_their_names() -> None:
     assert issubclass(raw.RawError, Exception)
 
 
-def test_a_memory_storage_refuses_what_does_not_fit() -> None:
+def test_a_memory_storage_refuses_gaps_and_indexes_out_of_range() -> None:
     storage = raw.MemStorage(raw.ConfState(voters=[1]))
     storage.append([entry(index, 1) for index in range(1, 6)])
     storage.compact(3)

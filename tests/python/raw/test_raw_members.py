@@ -1,4 +1,7 @@
-"""Section 6 of the paper, "Cluster membership changes", and section 4 of the thesis: one at a time, or any by joint consensus."""
+"""Section 6 of the paper, "Cluster membership changes", and section 4 of the thesis.
+
+Members change one at a time, or several at once by joint consensus.
+"""
 
 from __future__ import annotations
 
@@ -20,11 +23,11 @@ def single(kind: ConfChangeType, id: int) -> raw.ConfChangeSingle:
 
 
 def founded(*voters: int) -> raw.MemStorage:
-    """Return the storage of a new node that will receive the whole log: it has only the log's first voters."""
+    """Return the storage of a new node that will receive the whole log. It has only the cluster's initial voters."""
     return raw.MemStorage(raw.ConfState(voters=voters))
 
 
-def test_a_new_member_gets_the_log_and_then_counts() -> None:
+def test_a_learner_gets_the_log_and_is_then_promoted() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     cluster.propose(1, b"before")
@@ -111,7 +114,7 @@ def test_an_explicit_joint_configuration_stays_until_it_is_left() -> None:
     assert leaders(cluster) == [1]
 
 
-def test_a_node_that_knows_no_members_does_not_take_itself_for_the_only_one() -> None:
+def test_a_node_without_members_refuses_to_become_the_only_voter() -> None:
     """Otherwise the node would become a second leader."""
     node = raw.RawNode(raw.Config(id=2), raw.MemStorage())
     with pytest.raises(raw.ConfChangeError, match="who the members were"):
@@ -147,7 +150,9 @@ def test_the_loop_of_the_documentation_leaves_a_joint_configuration_once() -> No
         ([], {}, raw.NO_LIMIT),  # no voter limits the commit index
     ],
 )
-def test_committed_is_what_a_majority_has(voters: Sequence[int], acked: dict[int, int], committed: int) -> None:
+def test_the_commit_index_is_the_highest_that_a_majority_has(
+    voters: Sequence[int], acked: dict[int, int], committed: int
+) -> None:
     assert raw.MajorityConfig(voters).committed_index(acked) == committed
 
 

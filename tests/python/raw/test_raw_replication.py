@@ -1,4 +1,4 @@
-"""Section 5.3 of the paper, "Log replication": how followers come to have their leader's log, and how fast it sends."""
+"""Section 5.3 of the paper, "Log replication": how followers get the leader's log, and flow control."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from aioraft.raw import MessageType, ProgressState
 from raw_cluster import Cluster, entry
 
 
-def test_what_a_majority_has_is_applied_everywhere_in_one_order() -> None:
+def test_committed_entries_are_applied_everywhere_in_one_order() -> None:
     cluster = Cluster(5)
     cluster.elect(1)
     cluster.cut = {4, 5}
@@ -30,14 +30,14 @@ def test_without_a_majority_nothing_is_committed() -> None:
     assert (leader.raft.log.last_index, leader.raft.log.committed) == (2, 1)
 
 
-def test_a_follower_sends_proposals_on_to_its_leader() -> None:
+def test_a_follower_forwards_proposals_to_its_leader() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.propose(3, b"by way of node 1")
     assert cluster.applied[2] == [b"by way of node 1"]
 
 
-# Figure 7 of the paper: terms of the entries that followers may have when a leader of this log comes to power.
+# Figure 7 of the paper: the terms of a new leader's entries. The test's parameters are the followers' logs (a) to (f).
 LEADER = (1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
 
 
@@ -52,7 +52,7 @@ LEADER = (1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
         pytest.param((1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3), id="f led twice without committing anything"),
     ],
 )
-def test_a_followers_log_becomes_its_leaders(terms: tuple[int, ...]) -> None:
+def test_a_followers_log_converges_to_the_leaders_log(terms: tuple[int, ...]) -> None:
     logs = {
         1: [entry(index, term) for index, term in enumerate(LEADER, start=1)],
         2: [entry(index, term) for index, term in enumerate(terms, start=1)],
@@ -79,7 +79,7 @@ def test_a_followers_log_becomes_its_leaders(terms: tuple[int, ...]) -> None:
         (4, 2, True),  # no entry at this index
     ],
 )
-def test_a_follower_takes_entries_only_behind_one_that_it_has(index: int, log_term: int, reject: bool) -> None:
+def test_a_follower_appends_only_if_the_previous_entry_matches(index: int, log_term: int, reject: bool) -> None:
     cluster = Cluster(3, logs={1: [entry(1, 1), entry(2, 1), entry(3, 2)]})
     append = raw.Message(msg_type=MessageType.APPEND, from_=2, to=1, term=3, index=index, log_term=log_term)
     cluster.nodes[1].step(append.replace(entries=[entry(index + 1, 3)]))
@@ -98,7 +98,7 @@ def test_entries_that_arrive_twice_or_late_change_nothing() -> None:
     assert cluster.log(1) == [(1, 1), (2, 2), (3, 2)]
 
 
-def test_a_leader_sends_on_without_answers_until_enough_is_in_flight() -> None:
+def test_a_leader_pipelines_appends_up_to_max_inflight_msgs() -> None:
     """Section 10.2.2 of the thesis, and `Config.max_inflight_msgs`."""
     cluster = Cluster(3, max_inflight_msgs=3)
     leader = cluster.elect(1)
@@ -114,7 +114,7 @@ def test_a_leader_sends_on_without_answers_until_enough_is_in_flight() -> None:
     assert cluster.applied[2] == [b"%d" % number for number in range(10)]
 
 
-def test_an_unreachable_follower_is_asked_before_it_is_sent_more() -> None:
+def test_an_unreachable_follower_is_probed() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     before = leader.raft.progress[2].state
@@ -123,7 +123,7 @@ def test_an_unreachable_follower_is_asked_before_it_is_sent_more() -> None:
 
 
 @pytest.mark.parametrize(("max_size_per_msg", "messages"), [(0, 4), (2**20, 1)])
-def test_a_message_holds_as_many_bytes_of_entries_as_it_may_and_one_entry_at_least(
+def test_a_message_is_limited_by_max_size_per_msg_but_holds_at_least_one_entry(
     max_size_per_msg: int, messages: int
 ) -> None:
     cluster = Cluster(3, max_size_per_msg=max_size_per_msg)
@@ -138,7 +138,7 @@ def test_a_message_holds_as_many_bytes_of_entries_as_it_may_and_one_entry_at_lea
     assert (len(filled), sum(len(one.entries) for one in filled)) == (messages, 4)
 
 
-def test_a_leader_takes_no_more_than_may_be_uncommitted() -> None:
+def test_a_leader_drops_proposals_beyond_max_uncommitted_size() -> None:
     cluster = Cluster(3, max_size_per_msg=10, max_uncommitted_size=100)
     leader = cluster.elect(1)
     cluster.cut = {2, 3}
@@ -178,7 +178,7 @@ def test_a_leader_may_send_while_it_writes_and_a_follower_may_not() -> None:
 
 
 @pytest.mark.parametrize("skip", [False, True])
-def test_followers_hear_of_a_commit_at_once_or_with_the_next_heartbeat(skip: bool) -> None:
+def test_followers_get_the_commit_index_at_once_or_with_the_next_heartbeat(skip: bool) -> None:
     cluster = Cluster(3)
     cluster.elect(1).skip_bcast_commit(skip)
     cluster.propose(1, b"one")
@@ -187,7 +187,7 @@ def test_followers_hear_of_a_commit_at_once_or_with_the_next_heartbeat(skip: boo
     assert cluster.applied[2] == [b"one"]
 
 
-def test_entries_join_a_message_that_waits() -> None:
+def test_batch_append_adds_entries_to_an_unsent_message() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     leader.set_batch_append(True)
@@ -196,7 +196,7 @@ def test_entries_join_a_message_that_waits() -> None:
     assert [len(one.entries) for one in leader.raft.msgs] == [3, 3]
 
 
-def test_with_groups_an_entry_is_committed_only_when_two_of_them_have_it() -> None:
+def test_with_group_commit_an_entry_must_reach_two_commit_groups() -> None:
     cluster = Cluster(3)
     leader = cluster.elect(1)
     leader.raft.group_commit = True

@@ -1,4 +1,4 @@
-"""Section 5.4 of the paper, "Safety": what is committed stays."""
+"""Section 5.4 of the paper, "Safety": a committed entry is never lost."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ from raw_cluster import Cluster, entry, leaders
         (9, 1, False),
     ],
 )
-def test_only_a_log_as_complete_as_the_voters_gets_its_vote(last_index: int, last_term: int, granted: bool) -> None:
+def test_a_node_votes_only_for_a_candidate_whose_log_is_up_to_date(
+    last_index: int, last_term: int, granted: bool
+) -> None:
     """Section 5.4.1."""
     cluster = Cluster(3, logs={1: [entry(1, 1), entry(2, 2), entry(3, 2)]})
     request = raw.Message(
@@ -79,7 +81,7 @@ def test_a_candidate_follows_the_leader_of_its_own_term() -> None:
     assert (cluster.nodes[1].raft.state, cluster.nodes[1].raft.leader_id) == (StateRole.FOLLOWER, 2)
 
 
-def test_a_node_goes_on_from_what_it_has_stored() -> None:
+def test_a_node_restarts_from_its_storage() -> None:
     """Section 5.5: a restarted node continues after its application's applied index."""
     cluster = Cluster(3)
     cluster.elect(1)

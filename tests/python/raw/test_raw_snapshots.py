@@ -66,7 +66,7 @@ def test_a_follower_can_ask_for_a_snapshot() -> None:
     assert any(one.msg_type is MessageType.SNAPSHOT and one.to == 3 for one in cluster.sent)
 
 
-def test_a_snapshot_of_what_is_there_already_is_ignored() -> None:
+def test_a_snapshot_behind_the_commit_index_is_ignored() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.propose(1, b"a")

@@ -63,7 +63,7 @@ change = st.builds(raw.ConfChange, change_type=st.sampled_from(ConfChangeType), 
 
 
 @given(st.one_of(entries, conf_states, metadata, snapshots, messages, singles, changes, hard_states, change))
-def test_what_is_written_is_read_again(value: Any) -> None:
+def test_values_survive_encoding_pickling_and_copying(value: Any) -> None:
     for other in (type(value).decode(value.encode()), pickle.loads(pickle.dumps(value)), copy.deepcopy(value)):
         assert other == value
         assert hash(other) == hash(value)
@@ -95,7 +95,7 @@ def test_the_bytes_are_those_of_other_raft_rs_nodes(value: Any, written: str) ->
     assert type(value).decode(bytes.fromhex(written)) == value
 
 
-def test_a_value_stays_what_it_is() -> None:
+def test_values_are_immutable_and_hashable() -> None:
     one = raw.Entry(term=1, index=2, data=b"x")
     with pytest.raises(AttributeError):
         one.term = 5  # type: ignore[misc]
@@ -107,7 +107,7 @@ def test_a_value_stays_what_it_is() -> None:
     assert len({one, other, raw.Entry(term=1, index=2, data=b"x")}) == 2
 
 
-def test_a_repr_makes_the_same_value() -> None:
+def test_a_repr_evaluates_to_the_same_value() -> None:
     message = raw.Message(msg_type=MessageType.APPEND, from_=1, entries=[raw.Entry(term=1, data=b"x")], reject=True)
     assert (
         repr(message)
@@ -126,18 +126,18 @@ def test_a_repr_makes_the_same_value() -> None:
         (raw.Message, b"\x3a\x02\x08\x09"),
     ],
 )
-def test_what_is_no_message_is_refused(kind: type[raw.Entry] | type[raw.Message], data: bytes) -> None:
+def test_invalid_protobuf_is_refused(kind: type[raw.Entry] | type[raw.Message], data: bytes) -> None:
     with pytest.raises(raw.CodecError, match=kind.__name__):
         kind.decode(data)
 
 
-def test_a_number_without_a_name_is_refused() -> None:
+def test_an_unknown_message_type_is_refused() -> None:
     assert raw.Message(msg_type=3).msg_type is MessageType.APPEND  # type: ignore[arg-type]
     with pytest.raises(ValueError, match="19 is not a valid MessageType"):
         raw.Message(msg_type=19)  # type: ignore[arg-type]
 
 
-def test_what_a_node_wants_can_be_compared_kept_and_made_by_hand() -> None:
+def test_a_ready_can_be_compared_pickled_and_constructed() -> None:
     storage = raw.MemStorage(raw.ConfState(voters=[1]))
     node = raw.RawNode(raw.Config(id=1), storage)
     node.campaign()
@@ -177,7 +177,7 @@ def test_what_a_node_wants_can_be_compared_kept_and_made_by_hand() -> None:
         ),
     )
 )
-def test_small_values_are_read_again_too(value: Any) -> None:
+def test_values_without_protobuf_survive_pickling_and_copying(value: Any) -> None:
     for other in (pickle.loads(pickle.dumps(value)), copy.deepcopy(value)):
         assert other == value
         assert hash(other) == hash(value)
@@ -185,14 +185,14 @@ def test_small_values_are_read_again_too(value: Any) -> None:
     assert value == mock.ANY
 
 
-def test_what_is_long_is_cut_before_it_is_made_into_text() -> None:
+def test_the_repr_of_many_entries_is_truncated() -> None:
     entries = [raw.Entry(index=index, data=bytes(10_000)) for index in range(1, 1000)]
     assert len(repr(raw.Message(entries=entries))) < 1000
     assert len(repr(raw.LightReady(committed_entries=entries))) < 1000
     assert repr(raw.Message(entries=[raw.Entry(index=index) for index in (1, 2, 3)])).count("Entry(") == 3
 
 
-def test_what_changes_can_be_copied_and_quorums_pickled() -> None:
+def test_mutable_objects_can_be_copied_and_quorums_pickled() -> None:
     progress = raw.Progress(1, 2)
     for other in (copy.copy(progress), copy.deepcopy(progress)):
         assert other == progress
@@ -207,7 +207,7 @@ def test_what_changes_can_be_copied_and_quorums_pickled() -> None:
         assert pickle.loads(pickle.dumps(config)) == config
 
 
-def test_the_highest_index_is_refused_where_raft_counts_one_further() -> None:
+def test_the_highest_index_is_refused_where_the_next_index_would_overflow() -> None:
     highest = 2**64 - 1
     progress, memory = raw.Progress(1, 2), raw.MemStorage()
     snapshot = raw.Snapshot(metadata=raw.SnapshotMetadata(index=highest, term=1))
@@ -229,7 +229,7 @@ def test_the_highest_index_is_refused_where_raft_counts_one_further() -> None:
     assert (progress.next_idx, memory.last_index()) == (1, 0)
 
 
-def test_a_node_shows_what_it_is() -> None:
+def test_the_reprs_of_a_node_and_its_parts() -> None:
     node = raw.RawNode(raw.Config(id=1), raw.MemStorage(raw.ConfState(voters=[1, 2])))
     assert repr(node) == "<RawNode 1: Follower in term 0, committed 0, applied 0>"
     assert repr(node.raft.log.unstable) == "Unstable(offset=1)"
@@ -243,18 +243,18 @@ def test_a_node_shows_what_it_is() -> None:
     assert repr(change) == "<ConfigChange(conf_state=ConfState(voters=(1, 2, 3)), added=[3])>"
 
 
-def test_an_argument_of_another_kind_is_refused_in_pythons_words() -> None:
+def test_an_invalid_argument_is_reported_in_python_terms() -> None:
     node = raw.RawNode(raw.Config(id=1), raw.MemStorage(raw.ConfState(voters=[1])))
     node.campaign()
-    with pytest.raises(TypeError, match="bytes are wanted, not <class 'str'>"):
+    with pytest.raises(TypeError, match="expected bytes, not <class 'str'>"):
         node.propose("text")  # type: ignore[arg-type]
-    with pytest.raises(TypeError, match="ConfChangeV2 is wanted, not <class 'bytes'>; `decode`"):
+    with pytest.raises(TypeError, match="ConfChangeV2 is needed, not <class 'bytes'>; `decode`"):
         node.apply_conf_change(b"")  # type: ignore[arg-type]
     with pytest.raises(raw.ConfigInvalidError, match=r"Config.id: can't convert negative"):
         raw.Config(id=-1)
 
 
-def test_inflights_count_what_is_on_its_way() -> None:
+def test_inflights_count_unacknowledged_messages() -> None:
     inflights = raw.Inflights(3)
     for index in (5, 7, 9):
         inflights.add(index)
@@ -269,7 +269,7 @@ def test_inflights_count_what_is_on_its_way() -> None:
     assert (len(inflights), inflights.full) == (0, False)
 
 
-def test_progress_is_a_value_until_a_node_takes_it_over() -> None:
+def test_progress_is_a_copy_until_set_progress_stores_it() -> None:
     node = raw.RawNode(raw.Config(id=1), raw.MemStorage(raw.ConfState(voters=[1, 2])))
     progress = node.raft.progress[2]
     progress.become_replicate()

@@ -1,4 +1,4 @@
-"""aioraft.objects in simulated clusters: the ready-made ones, and mistakes that are found."""
+"""aioraft.objects in simulated clusters: the ready-made objects pass, and non-deterministic ones are found."""
 
 from __future__ import annotations
 
@@ -30,8 +30,8 @@ def make() -> Objects:
     return Objects(ready_made, Kept())
 
 
-def anything(rng: random.Random) -> bytes:
-    """Return a random command. A lease is an entry's index, so few of the random ones are valid."""
+def random_command(rng: random.Random) -> bytes:
+    """Return a random command. A lease is an entry's index, so few of the random leases are valid."""
     key, n, lease = rng.choice(KEYS), rng.randrange(9), rng.randrange(400)
     ttl = rng.choice([None, None, 0.1, 5.0])
     commands: list[Callable[[], bytes]] = [
@@ -64,7 +64,7 @@ def anything(rng: random.Random) -> bytes:
 
 
 def test_the_ready_made_objects_agree_whatever_happens(raft_simulation: RaftSimulation) -> None:
-    report = raft_simulation(3, make, command=anything).run(seconds=rounds(10, nightly=60))
+    report = raft_simulation(3, make, command=random_command).run(seconds=rounds(10, nightly=60))
     assert report.snapshots
 
 
@@ -111,7 +111,7 @@ class Shared(aioraft.Replicated):
     ],
     ids=["clock", "dice", "shared"],
 )
-def test_what_depends_on_the_node_is_found(target: Callable[[], aioraft.Replicated], commands: list[bytes]) -> None:
+def test_non_deterministic_commands_are_found(target: Callable[[], aioraft.Replicated], commands: list[bytes]) -> None:
     simulation = Simulation(1, 3, lambda: Objects({"it": target()}), command=commands)
     with pytest.raises(SimulationError, match=r"First diverging entry: Entry\(index="):
         simulation.run(seconds=600)  # the first minute usually finds it

@@ -94,7 +94,7 @@ def test_the_seed_decides_everything() -> None:
     assert reports[0].digest != reports[2].digest
 
 
-def test_faults_of_many_kinds_come_with_time() -> None:
+def test_a_long_run_injects_many_kinds_of_faults() -> None:
     report = Simulation(3, 3, Adder, command=NUMBERS).run(seconds=600)
     assert report.crashes > 10
     assert report.partitions > 10
@@ -178,7 +178,7 @@ class Pair:
     right: set[str]
 
 
-def test_results_are_equal_by_what_they_hold() -> None:
+def test_results_are_compared_by_value() -> None:
     class Opaque:
         def __init__(self, value: object) -> None:
             self.value = value
@@ -362,7 +362,7 @@ def test_a_state_that_depends_on_the_replica_is_found_by_its_snapshot() -> None:
     assert error.entry is not None
 
 
-def test_a_failure_comes_again_with_its_seed_in_one_life() -> None:
+def test_the_seed_of_a_failure_reproduces_it_in_a_short_run() -> None:
     class Rare(Stock):
         def apply(self, entry: aioraft.Entry) -> Any:
             return super().apply(entry), random.random() < 0.0005
@@ -375,7 +375,7 @@ def test_a_failure_comes_again_with_its_seed_in_one_life() -> None:
     assert any("term" in line for line in first.transcript)
 
 
-def test_a_failure_can_come_from_another_process() -> None:
+def test_a_failure_can_be_pickled() -> None:
     found = failure(LocalClock)
     again = pickle.loads(pickle.dumps(found))
     assert type(again) is SimulationError
@@ -383,7 +383,7 @@ def test_a_failure_can_come_from_another_process() -> None:
     assert again.transcript == found.transcript != ()
 
 
-def test_randomness_outside_goes_on_as_if_there_had_been_no_simulation() -> None:
+def test_a_simulation_restores_the_global_random_state() -> None:
     random.seed(5)
     expected = random.random()
     random.seed(5)
@@ -502,7 +502,7 @@ def test_a_restore_that_does_not_bring_everything_back_is_found() -> None:
         failure(Never)
 
 
-def test_a_snapshot_that_is_no_bytes_is_told() -> None:
+def test_a_snapshot_that_is_not_bytes_is_reported() -> None:
     class Text(Stock):
         def snapshot(self) -> Any:
             return super().snapshot().decode()
@@ -513,7 +513,7 @@ def test_a_snapshot_that_is_no_bytes_is_told() -> None:
 # What stops a node
 
 
-def test_what_may_differ_from_replica_to_replica_stops_a_node_which_starts_again() -> None:
+def test_a_system_error_stops_a_node_which_then_restarts() -> None:
     calls = 0
 
     class FullDisk(Stock):
@@ -537,14 +537,14 @@ def test_an_entry_that_stops_its_node_each_time_is_a_failure() -> None:
             return super().apply(entry)
 
     error = failure(Poisoned)
-    assert error.check == "a node that was started again goes on"
+    assert error.check == "a restarted node keeps running"
     assert error.entry is not None
     assert error.entry.index >= 40
     assert isinstance(error.__cause__, ExceptionGroup)
     assert "and stopped again" in str(error)
 
 
-def test_entries_that_stop_nodes_now_and_then_for_ever_are_a_failure() -> None:
+def test_system_errors_that_keep_recurring_are_a_failure() -> None:
     class Flaky(Stock):
         def apply(self, entry: aioraft.Entry) -> Any:
             if random.random() < 0.01:
@@ -552,12 +552,12 @@ def test_entries_that_stop_nodes_now_and_then_for_ever_are_a_failure() -> None:
             return super().apply(entry)
 
     error = failure(Flaky)
-    assert error.check == "a node that was started again goes on"
+    assert error.check == "a restarted node keeps running"
     assert isinstance(error.__cause__, OSError)
 
 
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit, GeneratorExit])
-def test_what_is_not_meant_for_a_machine_passes_through(kind: type[BaseException]) -> None:
+def test_interrupts_and_exits_pass_through(kind: type[BaseException]) -> None:
     class Interrupted(Stock):
         def apply(self, entry: aioraft.Entry) -> Any:
             raise kind
@@ -567,7 +567,7 @@ def test_what_is_not_meant_for_a_machine_passes_through(kind: type[BaseException
     run(Stock)  # the interrupted run has left nothing behind
 
 
-def test_ctrl_c_ends_an_hour_within_a_second() -> None:
+def test_ctrl_c_ends_a_long_run_within_a_second() -> None:
     interrupted_at = 0.0
 
     def interrupt() -> None:
@@ -602,7 +602,7 @@ def test_an_error_of_the_command_or_the_factory_is_raised_as_it_is() -> None:
         run(factory)
 
 
-def test_what_makes_no_sense_is_refused() -> None:
+def test_invalid_arguments_are_refused() -> None:
     machine = Stock()
     with pytest.raises(ValueError, match="2 to 9"):
         Simulation(1, 1, Stock, command=NUMBERS)
@@ -620,7 +620,7 @@ def test_what_makes_no_sense_is_refused() -> None:
         run(lambda: machine)
 
 
-def test_shaking_changes_the_order_of_a_set_and_nothing_else() -> None:
+def test_reorder_sets_changes_the_order_of_a_set_and_nothing_else() -> None:
     words = {f"word {number}" for number in range(100)}
     kept = {"sets": [words, {1, 2}], "other": (frozenset({3}), "text")}
     orders = set()

@@ -69,13 +69,13 @@ def test_a_test_passes_with_a_new_seed_each_time(pytester: pytest.Pytester) -> N
     assert seed[0] != seed[1]
 
 
-def test_many_seeds_are_many_tests_that_show_theirs(pytester: pytest.Pytester) -> None:
+def test_each_of_many_seeds_is_a_test_with_the_seed_in_its_id(pytester: pytest.Pytester) -> None:
     result = run(pytester, PASSES, "--raft-seeds", "3", "-v", "--raft-once")
     result.assert_outcomes(passed=3)
     result.stdout.fnmatch_lines([f"*::test_counter[[]seed-{seed}] PASSED*" for seed in (1, 2, 3)])
 
 
-def test_many_seeds_begin_where_they_are_told_to(pytester: pytest.Pytester) -> None:
+def test_many_seeds_begin_at_the_given_seed(pytester: pytest.Pytester) -> None:
     result = run(pytester, PASSES, "--raft-seeds", "2", "--raft-seed", "70", "-v", "--raft-once")
     result.assert_outcomes(passed=2)
     result.stdout.fnmatch_lines(["*seed-70] PASSED*", "*seed-71] PASSED*"])
@@ -90,13 +90,15 @@ def test_many_seeds_begin_where_they_are_told_to(pytester: pytest.Pytester) -> N
         ("--raft-seed", str(1 << 64), "is not a seed"),
     ],
 )
-def test_what_is_no_seed_is_refused(pytester: pytest.Pytester, option: str, text: str, said: str) -> None:
+def test_an_invalid_seed_or_number_of_seeds_is_refused(
+    pytester: pytest.Pytester, option: str, text: str, said: str
+) -> None:
     result = run(pytester, PASSES, option, text)
     assert result.ret == pytest.ExitCode.USAGE_ERROR
     result.stderr.fnmatch_lines([f"*{said}*"])
 
 
-def test_other_parameters_stay(pytester: pytest.Pytester) -> None:
+def test_seeds_combine_with_other_parameters(pytester: pytest.Pytester) -> None:
     test = """
     @pytest.mark.parametrize("n", [2, 3])
     def test_counter(raft_simulation, n):
@@ -105,7 +107,7 @@ def test_other_parameters_stay(pytester: pytest.Pytester) -> None:
     run(pytester, test, "--raft-seeds", "2", "--raft-once").assert_outcomes(passed=4)
 
 
-def test_a_failure_tells_the_entry_and_a_seed_that_fails_again(pytester: pytest.Pytester) -> None:
+def test_a_failure_reports_the_entry_and_a_seed_that_reproduces_it(pytester: pytest.Pytester) -> None:
     first = run(pytester, FAILS)
     first.assert_outcomes(failed=1)
     first.stdout.fnmatch_lines(
@@ -129,7 +131,7 @@ def test_a_failure_tells_the_entry_and_a_seed_that_fails_again(pytester: pytest.
     assert entry(first) == entry(again)
 
 
-def test_any_failure_tells_the_seed(pytester: pytest.Pytester) -> None:
+def test_any_failure_reports_the_seed(pytester: pytest.Pytester) -> None:
     test = """
     def test_counter(raft_simulation):
         raft_simulation(3, Counter, command=word).run(seconds=5)
@@ -164,12 +166,14 @@ def test_the_command_that_repeats_a_failure_is_for_the_folder_where_pytest_was_s
     assert command.startswith("pytest test_it.py::test_rare --raft-seed ")
 
 
-# The second process
+# The second process, in which the plugin repeats a test with another hash seed and time zone
 
 
 @pytest.mark.once_each()
 @pytest.mark.parametrize("result", ['" ".join(set(WORDS))', 'hash("word")', "os.getpid()", "time.tzname[0]"])
-def test_what_agrees_in_one_process_is_found_in_a_second_one(pytester: pytest.Pytester, result: str) -> None:
+def test_results_that_depend_on_the_process_are_found_by_a_second_process(
+    pytester: pytest.Pytester, result: str
+) -> None:
     test = f"""
     import os
 
@@ -224,7 +228,7 @@ def test_commands_that_the_seed_does_not_decide_are_found(pytester: pytest.Pytes
     outcome.stdout.fnmatch_lines(["*this does not hold: the seed decides what the test does*"])
 
 
-def test_a_test_that_fails_elsewhere_shows_how(pytester: pytest.Pytester) -> None:
+def test_a_failure_in_the_second_process_shows_its_output(pytester: pytest.Pytester) -> None:
     test = """
     import os
 
@@ -237,7 +241,7 @@ def test_a_test_that_fails_elsewhere_shows_how(pytester: pytest.Pytester) -> Non
     outcome.stdout.fnmatch_lines(["*the test passes in another process*", "*only here*"])
 
 
-def test_a_test_that_is_skipped_elsewhere_passes_with_a_warning(pytester: pytest.Pytester) -> None:
+def test_a_test_that_the_second_process_skips_passes_with_a_warning(pytester: pytest.Pytester) -> None:
     pytester.makeconftest("def pytest_addoption(parser): parser.addoption('--runslow', action='store_true')")
     test = """
     def test_counter(raft_simulation, pytestconfig):
@@ -250,8 +254,8 @@ def test_a_test_that_is_skipped_elsewhere_passes_with_a_warning(pytester: pytest
     result.stdout.fnmatch_lines("*the second process has skipped this test*")
 
 
-def test_a_repeated_test_begins_anew(pytester: pytest.Pytester) -> None:
-    # As pytest-rerunfailures does
+def test_a_rerun_of_a_test_starts_afresh(pytester: pytest.Pytester) -> None:
+    # Run each test twice and report only the second run, as pytest-rerunfailures does after a failure.
     pytester.makeconftest("""
     from _pytest.runner import runtestprotocol
 
@@ -292,7 +296,7 @@ def test_the_second_process_has_the_mode_of_asyncio_tests(pytester: pytest.Pytes
     run(pytester, test).assert_outcomes(passed=1)
 
 
-def test_many_seeds_need_one_second_process(pytester: pytest.Pytester) -> None:
+def test_many_seeds_share_a_single_second_process(pytester: pytest.Pytester) -> None:
     test = """
     import os, pathlib
 

@@ -1,4 +1,4 @@
-"""Certificates for tests, made on the spot."""
+"""Certificates for tests, generated at run time."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from cryptography.x509.oid import NameOID
 import aioraft
 
 DAY = datetime.timedelta(days=1)
-LIFE = 400 * DAY
+DEFAULT_LIFETIME = 400 * DAY
 """The default lifetime of a certificate: long enough that nodes do not warn of its expiry."""
 
 
@@ -40,27 +40,27 @@ class Authority:
         *,
         host: str = "127.0.0.1",
         role: str | None = None,
-        life: datetime.timedelta = LIFE,
+        life: datetime.timedelta = DEFAULT_LIFETIME,
         key: ec.EllipticCurvePrivateKey | None = None,
     ) -> aioraft.TLS:
-        """Write a new certificate into the files of that name, for this key or a new one."""
+        """Write a new certificate to `name`.pem, and its key (`key`, or a new one) to `name`.key."""
         names: list[x509.GeneralName] = [x509.IPAddress(ipaddress.ip_address(host))]
         if role is not None:
             names.append(x509.UniformResourceIdentifier(f"aioraft:role:{role}"))
         key = key or ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         certificate = self._certificate(subject, key, life).add_extension(x509.SubjectAlternativeName(names), False)
-        cert, own = self.folder / f"{name}.pem", self.folder / f"{name}.key"
-        own.write_bytes(
+        cert, key_file = self.folder / f"{name}.pem", self.folder / f"{name}.key"
+        key_file.write_bytes(
             key.private_bytes(
                 serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
             )
         )
         cert.write_bytes(self._signed(certificate))
-        return aioraft.TLS(cert=cert, key=own, ca=self.file)
+        return aioraft.TLS(cert=cert, key=key_file, ca=self.file)
 
     def _signed_ca(self, other: Authority) -> bytes:
-        ca = self._certificate(other._name, other._key, LIFE)
+        ca = self._certificate(other._name, other._key, DEFAULT_LIFETIME)
         return self._signed(ca.add_extension(x509.BasicConstraints(True, None), True))
 
     def _certificate(

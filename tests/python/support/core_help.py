@@ -103,7 +103,7 @@ async def started(
     config: aioraft.Config | None = None,
     data_dir: pathlib.Path | None = None,
 ) -> Core:
-    """A core that listens and, with a single member, leads."""
+    """Return a started core. With a single member, wait until it is the leader."""
     core = make_core(machine, members=members, config=config, data_dir=data_dir)
     await core.start()
     while members == 1 and core.leadership[2] is None:
@@ -148,7 +148,7 @@ def run_on(kind: str, main: Coroutine[Any, Any, Any]) -> None:
 
 def on_every_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
     """Run the test once on each kind of event loop."""
-    import pytest  # not needed by core_programs, which is to start quickly
+    import pytest  # imported late: core_programs does not need it, and must start quickly
 
     @functools.wraps(test)
     def wrapped(loop_kind: str, **arguments: Any) -> None:
@@ -186,7 +186,7 @@ def driver_threads() -> list[str]:
         try:
             names.append((task / "comm").read_text().strip())
         except (FileNotFoundError, ProcessLookupError):
-            continue  # it has just ended
+            continue  # the thread has just ended
     return [name for name in names if name.startswith("aioraft")]
 
 

@@ -1,4 +1,4 @@
-"""Programs that use `aioraft._core.Core` with the echo driver, and end untidily; see `programs.py`."""
+"""Programs that use `aioraft._core.Core` with the echo driver, and exit without cleaning up; see `programs.py`."""
 
 from __future__ import annotations
 
@@ -213,7 +213,7 @@ def dropped_in_another_thread(kind: str) -> None:
 
 @PROGRAMS.add
 def loop_in_another_thread(kind: str) -> None:
-    """The main thread ends first; the interpreter waits for the other."""
+    """The main thread ends first; the interpreter waits for the loop's thread."""
     running = threading.Event()
 
     async def main() -> None:
@@ -251,7 +251,7 @@ class SlowToFinalize:
 
 
 def end_while_sleeping(kind: str, work: Callable[[Callable[[Any], None]], Awaitable[None]]) -> None:
-    """Run `work(sleep)` in a daemon thread. The interpreter ends during a `sleep`, and finalizes for longer."""
+    """Run `work(sleep)` in a daemon thread. The interpreter's exit begins during a `sleep`, and outlasts it."""
     sleeping = threading.Event()
 
     def sleep(_: Any) -> None:

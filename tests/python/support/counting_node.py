@@ -86,7 +86,7 @@ class Program:
         self._incarnation = incarnation
         self._random = random.Random(seed)
         self._issued = 0
-        self._fates: dict[str, str] = {}  # outcomes from this turn of the loop, not yet sent to the parent
+        self._unsent_outcomes: dict[str, str] = {}  # outcomes from this turn of the loop, not yet sent to the parent
         self._load: list[asyncio.Task[None]] = []
         self._loading = False
         self._tasks: set[asyncio.Task[None]] = set()
@@ -126,9 +126,9 @@ class Program:
         except aioraft.RaftError as error:
             answer = {"error": repr(error)}
         except Exception as error:
-            say({"ask": ask, "error": repr(error)})  # so that the parent does not wait in vain
+            say({"ask": ask, "error": repr(error)})  # otherwise the parent would wait until its deadline
             raise
-        self._say_fates()
+        self._send_outcomes()
         say({"ask": ask, **answer})
 
     async def _watch_leadership(self) -> None:
@@ -160,15 +160,15 @@ class Program:
         self._note(name, ACKNOWLEDGED if count == 1 else f"applied {count} times")
         return True
 
-    def _note(self, name: str, fate: str) -> None:
-        if not self._fates:
-            asyncio.get_running_loop().call_soon(self._say_fates)
-        self._fates[name] = fate
+    def _note(self, name: str, outcome: str) -> None:
+        if not self._unsent_outcomes:
+            asyncio.get_running_loop().call_soon(self._send_outcomes)
+        self._unsent_outcomes[name] = outcome
 
-    def _say_fates(self) -> None:
-        if self._fates:
-            fates, self._fates = self._fates, {}
-            say({"event": "fates", "fates": fates})
+    def _send_outcomes(self) -> None:
+        if self._unsent_outcomes:
+            outcomes, self._unsent_outcomes = self._unsent_outcomes, {}
+            say({"event": "fates", "fates": outcomes})
 
     async def _start_load(self, in_flight: int) -> None:
         self._loading = True
@@ -231,7 +231,7 @@ class Program:
         return await held
 
     async def _close(self) -> int:
-        """Close the node under the load it has; return how many commands this process has proposed in all."""
+        """Close the node while the load is running. Return how many commands this process has proposed."""
         await self._node.aclose()
         return await self._stop_load()
 
@@ -300,19 +300,19 @@ async def main(
 
 
 def configured(*, tls: dict[str, str] | None = None, **settings: Any) -> aioraft.Config:
-    """Return the configuration that the command line names."""
+    """Build a `Config` from the settings on the command line."""
     return aioraft.Config(tls=None if tls is None else aioraft.TLS(**tls), **settings)  # type: ignore[arg-type]
 
 
 def given() -> dict[str, Any]:
     """Return the settings from the command line, and direct logging to standard error."""
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
-    said: dict[str, Any] = json.loads(sys.argv[1])
-    return said | {"members": {int(key): address for key, address in said["members"].items()}}
+    settings: dict[str, Any] = json.loads(sys.argv[1])
+    return settings | {"members": {int(key): address for key, address in settings["members"].items()}}
 
 
 def run(kind: Callable[[aioraft.Node[int], M, str, str], Program], machine: M) -> None:
-    """Run one replica of this kind, as the command line says."""
+    """Run one replica of this kind, with the settings from the command line."""
     asyncio.run(main(kind, machine, **given()))
 
 

@@ -112,7 +112,7 @@ static int sync_file(int file, const char *name) {
 int fsync(int file) { return sync_file(file, "fsync"); }
 int fdatasync(int file) { return sync_file(file, "fdatasync"); }
 
-/* How many of `size` bytes there is room for; -1 if none. */
+/* Returns how many of `size` bytes may be written. If none, sets errno and returns -1. */
 static ssize_t room(int file, size_t size) {
     struct fault fault;
     if (!find_open("write", file, &fault))

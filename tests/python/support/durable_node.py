@@ -53,14 +53,14 @@ async def main(folder: pathlib.Path, start: str, port: int) -> None:
     node = aioraft.Node(
         id=1, members={1: f"127.0.0.1:{port}"}, data_dir=folder / "raft", state_machine=accounts, config=CONFIG
     )
-    chance = random.Random(start)
+    rng = random.Random(start)
     number = 0
     async with node:
         while True:
-            batch = chance.randrange(1, 20)
+            batch = rng.randrange(1, 20)
             await asyncio.gather(*(credit(node, f"{start}-{number + item}") for item in range(batch)))
             number += batch
-            if chance.random() < 0.05:
+            if rng.random() < 0.05:
                 await node.snapshot()
 
 

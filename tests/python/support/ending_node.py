@@ -1,4 +1,4 @@
-"""A node in a process that ends in one way or another: `python ending_node.py WAY MEMBERS DATA_DIR`.
+"""A node in a process that ends in a chosen way: `python ending_node.py WAY MEMBERS DATA_DIR`.
 
 It runs node 1 of MEMBERS and proposes continuously. It prints a JSON line `{"event": ...}` when it has begun to work,
 and when it begins to end.

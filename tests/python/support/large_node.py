@@ -19,7 +19,7 @@ from stalls import forget_peak, longest_stall_s, resident_bytes
 STATE_VARIABLE = "AIORAFT_STATE_MIB"
 STATE_BYTES = int(os.environ.get(STATE_VARIABLE, "96")) << 20
 CHUNK_BYTES = 256 * 1024
-REST = b"x" * (CHUNK_BYTES - 8)
+PADDING = b"x" * (CHUNK_BYTES - 8)
 PAUSE_S = 0.005
 
 
@@ -37,7 +37,7 @@ class Large(Counts):
         ).encode()
         for number in range(STATE_BYTES // CHUNK_BYTES):
             wall_s, processor_s = time.perf_counter(), time.thread_time()
-            chunk = number.to_bytes(8) + REST
+            chunk = number.to_bytes(8) + PADDING
             self.wall_s += time.perf_counter() - wall_s
             self.processor_s += time.thread_time() - processor_s
             yield chunk
@@ -73,9 +73,9 @@ class LargeReplica(Replica):
         # Limit the rate of the load. The pause does not count as latency.
         await asyncio.sleep(PAUSE_S)
         begun = time.perf_counter()
-        goes_on = await super()._propose()
+        is_running = await super()._propose()
         self._latencies_s.append(time.perf_counter() - begun)
-        return goes_on
+        return is_running
 
     async def _latencies(self) -> list[float]:
         """Return the latencies of proposals since the last call, in seconds."""

@@ -1,4 +1,4 @@
-"""`STEADY`: a configuration with which the leader stays in office, even on a busy machine."""
+"""`STEADY`: a configuration with which the leader does not change, even on a busy machine."""
 
 from __future__ import annotations
 

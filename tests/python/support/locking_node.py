@@ -25,18 +25,18 @@ class Locking(Replica):
         self._skills |= {"contend": self._contend, "tick": self._tick, "rest": self._rest}
 
     async def _contend(self, notes: str, ttl: float, work_s: float, times: int | None = None) -> None:
-        self._work_at(self._hold(notes, ttl, work_s, times))
+        self._start_work(self._hold(notes, ttl, work_s, times))
 
     async def _tick(self, notes: str, ttl: float, interval: float) -> None:
-        self._work_at(self._follow(notes, self._node.every(interval, name="every", missed="run", ttl=ttl)))
-        self._work_at(self._follow(notes, self._node.cron("* * * * * *", name="cron", missed="run", ttl=ttl)))
+        self._start_work(self._run_ticks(notes, self._node.every(interval, name="every", missed="run", ttl=ttl)))
+        self._start_work(self._run_ticks(notes, self._node.cron("* * * * * *", name="cron", missed="run", ttl=ttl)))
 
     async def _rest(self) -> None:
         for task in self._working:
             task.cancel()
         await asyncio.wait(self._working)
 
-    def _work_at(self, work: Coroutine[Any, Any, None]) -> None:
+    def _start_work(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)
         self._working.add(task)
         self._tasks.add(task)
@@ -52,7 +52,7 @@ class Locking(Replica):
                     finally:
                         self._write(notes, grant.token, "out", boottime())
 
-    async def _follow(self, notes: str, timer: Timer) -> None:
+    async def _run_ticks(self, notes: str, timer: Timer) -> None:
         async for tick in timer:
             async with tick:
                 await asyncio.sleep(0)

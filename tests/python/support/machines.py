@@ -23,7 +23,7 @@ class Adder(aioraft.StateMachine[int]):
 
 
 class Lagging(Adder):
-    """Takes `pause_s` for each entry."""
+    """An `Adder` that sleeps for `pause_s` before it applies each entry."""
 
     pause_s = 0.0
 

@@ -36,7 +36,7 @@ def make_node(members: int = 1, *, config: aioraft.Config = CONFIG) -> aioraft.N
 
 
 async def read(make: Callable[[], AsyncIterator[Any]]) -> None:
-    """Read what `make` returns, to its end."""
+    """Consume the iterator that `make` returns."""
     async for _ in make():
         pass
 
@@ -68,7 +68,7 @@ async def hold(node: aioraft.Node[int]) -> None:
 
 
 async def propose_without_room(node: aioraft.Node[int]) -> None:
-    """Fill the node with abandoned proposals, then make a proposal that must wait for room."""
+    """Reach `max_pending_proposals` with cancelled proposals, then make one more, which must wait."""
     filling = asyncio.create_task(node.propose_many([b"1"] * CONFIG.max_pending_proposals, timeout=None))
     filling.add_done_callback(lambda filled: filled.cancelled() or filled.exception())
     await asyncio.sleep(0)
@@ -118,7 +118,7 @@ async def interrupt_everything(
 ) -> None:
     """Interrupt each call. It must raise exactly `raised`, and leave the node usable."""
     for name in awaits(make_node()):
-        async with make_node(3) as node:  # a new node each time: earlier proposals would take up the room
+        async with make_node(3) as node:  # a new node each time: earlier proposals would count as pending
             error = await interrupt(awaits(node)[name])
             assert type(error) is raised, f"{name}: {error!r}"
             assert node.status().role == "forming"

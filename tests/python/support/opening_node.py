@@ -17,10 +17,10 @@ async def main(data_dir: str) -> None:
     )
     try:
         async with node:
-            said: dict[str, object] = {"total": await node.propose(b"1", timeout=10)}
+            result: dict[str, object] = {"total": await node.propose(b"1", timeout=10)}
     except aioraft.RaftError as error:
-        said = {"error": type(error).__name__, "message": str(error)}
-    sys.stdout.write(json.dumps(said) + "\n")
+        result = {"error": type(error).__name__, "message": str(error)}
+    sys.stdout.write(json.dumps(result) + "\n")
 
 
 if __name__ == "__main__":

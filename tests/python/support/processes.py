@@ -46,7 +46,7 @@ def make_random() -> random.Random:
 
 @contextlib.contextmanager
 def reserved_addresses(count: int) -> Iterator[dict[int, str]]:
-    """Addresses with ports chosen by the system, which stay reserved while no node listens there.
+    """Yield addresses by node id. The system chooses the ports, which stay reserved even while no node listens.
 
     Each port is held by a socket that is bound but never listens. With SO_REUSEADDR, a node can still listen there. The
     system does not assign the port to a socket that asks for any free port.
@@ -182,7 +182,7 @@ class Process:
 
     def send_signal(self, number: signal.Signals) -> None:
         assert self._process is not None
-        with contextlib.suppress(ProcessLookupError):  # it may have ended in some other way
+        with contextlib.suppress(ProcessLookupError):  # the process may have ended already
             self._process.send_signal(number)
 
     async def kill(self) -> None:
@@ -227,7 +227,7 @@ class Process:
             raise AssertionError(f"node {self.number} ended by itself; {self._tail()}")
 
     def said(self, text: str) -> bool:
-        """Whether its log holds `text`."""
+        """Whether the process's log contains `text`."""
         return text in self.log.read_text(errors="replace")
 
     def faults(self) -> list[str]:
@@ -243,7 +243,7 @@ class Process:
         try:
             async for line in lines:
                 if not line.endswith(b"\n"):
-                    break  # it was killed while it wrote
+                    break  # the process was killed in the middle of a line
                 message = json.loads(line)
                 match message.get("event"):
                     case "fates":
@@ -275,7 +275,7 @@ class Process:
 
 
 class Processes:
-    """Three replicas as processes, and a ledger of what became of every command that they proposed."""
+    """Three replicas as processes, and the outcome of every command that they proposed."""
 
     program = HERE / "counting_node.py"
     deadline_s = DEADLINE_S
@@ -347,7 +347,7 @@ class Processes:
         return leader if leader in nodes else None
 
     async def stop_load(self) -> None:
-        """Stop proposing everywhere; every command of a process that lives must have been acknowledged."""
+        """Stop the load on all running processes, and check that all their commands succeeded."""
         running = self.running
         for process, proposed in zip(running, await self.ask(running, "stop"), strict=True):
             names = [f"{process.incarnation}.{number}" for number in range(proposed)]

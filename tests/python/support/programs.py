@@ -1,4 +1,4 @@
-"""Runs programs that end untidily, each many times.
+"""Runs programs that are interrupted or exit without cleaning up, each many times.
 
 A module of such programs is started as `python MODULE LOOP`. It reads from standard input which programs to run, and
 how often. Each run is a process forked before any node or thread exists, which saves the time for imports. A run prints
@@ -21,20 +21,20 @@ from typing import Any
 from core_help import DEADLINE, LOOPS
 
 RUNS_VARIABLE = "AIORAFT_EXIT_RUNS"
-OVER = "over\n"
+END_MARKER = "over\n"
 """Written when all runs of a program have ended."""
 A_MOMENT_S = 2.0
 """The time limit for the interpreter's exit. Only `make exits` checks it."""
 
 kept: list[object] = []
-"""Alive until the interpreter ends."""
+"""Keeps objects alive until the interpreter ends."""
 
 
 class Programs(dict[str, Callable[[str], None]]):
     """Programs by their names; each is called with the kind of event loop to use."""
 
     def add(self, main: Callable[[str], None]) -> Callable[[str], None]:
-        """Decorate a program."""
+        """Register `main` as a program. Use it as a decorator."""
         self[main.__name__] = main
         return main
 
@@ -44,10 +44,10 @@ class Programs(dict[str, Callable[[str], None]]):
         LOOPS[kind]().close()  # imports the loop's module before the forks
         for line in sys.stdin:
             name, times = line.split()
-            if _runs_alone(int(times)):
+            if _fork_runs(int(times)):
                 self[name](kind)
                 return
-            sys.stdout.write(OVER)
+            sys.stdout.write(END_MARKER)
             sys.stdout.flush()
 
 
@@ -65,7 +65,7 @@ def _say(what: str) -> None:
     sys.stdout.flush()
 
 
-def _runs_alone(times: int) -> bool:
+def _fork_runs(times: int) -> bool:
     """Fork `times` children, one after the other. Return True in each child, and False in the parent at the end."""
     for _ in range(times):
         pid = os.fork()
@@ -129,17 +129,17 @@ class _Parent:
     def ended(self, within_s: float) -> tuple[list[str], str]:
         """Return what the program's processes have written to standard output and standard error."""
         assert self._process.stdout is not None
-        killing = threading.Timer(within_s, os.killpg, (self._process.pid, signal.SIGKILL))
-        killing.start()
+        watchdog = threading.Timer(within_s, os.killpg, (self._process.pid, signal.SIGKILL))
+        watchdog.start()
         output: list[str] = []
         for line in self._process.stdout:
-            if line == OVER:
+            if line == END_MARKER:
                 break
             output.append(line)
         else:
             del _parents[self._key]
             self._errors.write(f"not within {within_s} s, or its parent has ended\n")
-        killing.cancel()
+        watchdog.cancel()
         self._errors.seek(0)
         errors = self._errors.read()
         self._errors.seek(0)

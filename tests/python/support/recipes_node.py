@@ -16,7 +16,7 @@ from documents import blocks
 REPORT = "December"
 
 
-class Quick:
+class FastTimers:
     """Wraps a node, so that its timers tick more often than those in the document."""
 
     def __init__(self, node: aioraft.Calls[int], missed: Missed) -> None:
@@ -53,21 +53,21 @@ class Writer(Program):
             if stays:
                 await for_ever()
 
-        going = asyncio.create_task(self._go(way, write))
-        self._tasks.add(going)
-        going.add_done_callback(self._ended)
-        ends: list[asyncio.Future[Any]] = [going, written]
+        recipe = asyncio.create_task(self._run_recipe(way, write))
+        self._tasks.add(recipe)
+        recipe.add_done_callback(self._ended)
+        ends: list[asyncio.Future[Any]] = [recipe, written]
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         return written.result() if written.done() else None
 
-    def _go(self, way: str, write: Callable[[str], Awaitable[None]]) -> Coroutine[Any, Any, None]:
+    def _run_recipe(self, way: str, write: Callable[[str], Awaitable[None]]) -> Coroutine[Any, Any, None]:
         page: dict[str, Any] = {}
         exec(compile(blocks("docs/recipes.md", "python")[0], "docs/recipes.md", "exec", dont_inherit=True), page)
         page["write"] = write
         node = self._node
         ways: dict[str, Callable[[], Coroutine[Any, Any, None]]] = {
-            "timer": lambda: page["with_a_timer"](Quick(node, "skip")),
-            "timer, missed=run": lambda: page["with_a_timer"](Quick(node, "run")),
+            "timer": lambda: page["with_a_timer"](FastTimers(node, "skip")),
+            "timer, missed=run": lambda: page["with_a_timer"](FastTimers(node, "run")),
             "election": lambda: page["with_an_election"](node),
             "claim": lambda: page["with_a_claim"](node, Dict.on(node, "claims"), REPORT),
             "lock": lambda: page["with_a_lock"](node, Set.on(node, "written"), REPORT),

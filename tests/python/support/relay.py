@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 
 
 class Relay:
-    """Forwards connections to one node. It listens on a Unix socket, because such clients do not switch nodes."""
+    """Forwards connections to one node. It listens on a Unix socket, whose clients never switch to another node."""
 
     def __init__(self, path: pathlib.Path, address: str) -> None:
         self.url = f"unix:{path}"

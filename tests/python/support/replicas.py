@@ -23,7 +23,9 @@ class Replicas:
         """Apply an entry `after` seconds after the previous one. Return its result, or raise its exception."""
         self.index += 1
         self.time += after
-        ends = [_end(one, aioraft.Entry(self.index, 1, data, self.time, kind=kind)) for one in self.machines]
+        ends = [
+            _result_or_error(one, aioraft.Entry(self.index, 1, data, self.time, kind=kind)) for one in self.machines
+        ]
         assert repr(ends[0]) == repr(ends[1])
         if isinstance(ends[0], BaseException):
             raise ends[0]
@@ -55,7 +57,7 @@ def snapshot(machine: Objects) -> list[bytes]:
     return list(cast("Iterable[bytes]", machine.snapshot()))
 
 
-def _end(machine: Objects, entry: aioraft.Entry) -> Any:
+def _result_or_error(machine: Objects, entry: aioraft.Entry) -> Any:
     try:
         return machine.apply(entry)
     except BaseException as error:

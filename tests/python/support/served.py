@@ -60,13 +60,13 @@ class Served:
             time.sleep(0.02)
 
     def end(self, how: signal.Signals = signal.SIGTERM) -> int:
-        """End it, and return its exit status."""
+        """Send the signal `how` to the process, and return its exit status."""
         assert self.process is not None
         self.process.send_signal(how)
         return self.ended()
 
     def ended(self) -> int:
-        """Wait until it has ended by itself, and return its exit status."""
+        """Wait until the process has ended, and return its exit status."""
         assert self.process is not None
         status = self.process.wait(DEADLINE_S)
         self.process = None

@@ -1,4 +1,4 @@
-"""How long an event loop is held up, and how much memory a process takes."""
+"""Measures the stalls of an event loop, and the memory of a process."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ class Now(NamedTuple):
     ended_s: float
     processor_s: float
     queued_ns: dict[str, int]
-    """How long each thread of this process has waited for a processor that other processes had."""
+    """How long each thread of this process has waited in the scheduler's run queue."""
 
     @classmethod
     def read(cls) -> Now:
         begun_s, processor_s = time.perf_counter(), time.thread_time()
         queued_ns: dict[str, int] = {}
         for thread in os.listdir("/proc/self/task"):
-            with contextlib.suppress(OSError):  # it has just ended
+            with contextlib.suppress(OSError):  # the thread has just ended
                 queued_ns[thread] = int(pathlib.Path(f"/proc/self/task/{thread}/schedstat").read_text().split()[1])
         return cls(begun_s, time.perf_counter(), processor_s, queued_ns)
 
@@ -43,7 +43,7 @@ class Busy(Protocol):
 
 
 def resident_bytes(which: str) -> int:
-    """VmRSS, or its peak VmHWM since the last `forget_peak`."""
+    """Return the resident memory: now if `which` is "VmRSS", or its peak since `forget_peak` if it is "VmHWM"."""
     found = re.search(rf"{which}:\s+(\d+) kB", pathlib.Path("/proc/self/status").read_text())
     assert found
     return int(found[1]) * 1024
@@ -78,7 +78,7 @@ async def longest_wait_s(done: asyncio.Future[Any]) -> float:
 
     The measurement itself does not release the GIL. Delays that other processes cause do not count.
     """
-    queues = _Queues()
+    queues = _RunQueueTimer()
     longest_s, last, queued_s = 0.0, time.perf_counter(), queues.read_s()
     while not done.done():
         await asyncio.sleep(0)
@@ -89,7 +89,7 @@ async def longest_wait_s(done: asyncio.Future[Any]) -> float:
     return longest_s
 
 
-class _Queues:
+class _RunQueueTimer:
     """Measures how long Python's threads have waited for a processor. It reads /proc without releasing the GIL."""
 
     _libc = ctypes.PyDLL(None)
@@ -97,7 +97,7 @@ class _Queues:
     def __init__(self) -> None:
         self._files: dict[int, int] = {}
         self._queued_ns: dict[int, int] = {}
-        self._earlier_ns = 0
+        self._baseline_ns = 0
         self._text = ctypes.create_string_buffer(64)
 
     def read_s(self) -> float:
@@ -105,10 +105,10 @@ class _Queues:
         for thread in threading.enumerate():
             if (number := thread.native_id) is not None and number not in self._files:
                 self._files[number] = self._libc.open(b"/proc/self/task/%d/schedstat" % number, os.O_RDONLY)
-                self._earlier_ns += self._look_ns(number)
-        return (sum(map(self._look_ns, self._files)) - self._earlier_ns) / 1e9
+                self._baseline_ns += self._read_ns(number)
+        return (sum(map(self._read_ns, self._files)) - self._baseline_ns) / 1e9
 
-    def _look_ns(self, thread: int) -> int:
+    def _read_ns(self, thread: int) -> int:
         """Return a thread's total wait. For a thread that has ended, return the last value read."""
         length = self._libc.pread(self._files[thread], self._text, len(self._text) - 1, ctypes.c_long(0))
         if length > 0:

@@ -1,4 +1,4 @@
-"""A replica that proposes commands of about 64 bytes, and measures pauses between answers and stalls of its machine."""
+"""A replica that proposes commands of about 64 bytes, and measures pauses between answers and event loop stalls."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import Any
 from counting_node import Counts, Replica, run
 
 # The interval at which the replica checks for stalls.
-LOOK_S = 0.01
+CHECK_INTERVAL_S = 0.01
 
 
 class Steady(Replica):
-    """Watches the pauses between the answers to its proposals, and the stalls of its machine."""
+    """Measures the pauses between the answers to its proposals, and the stalls of its event loop and disk."""
 
-    padding_bytes = (24,)  # with the rest of a command about 64
+    padding_bytes = (24,)  # makes a command about 64 bytes long
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -30,13 +30,13 @@ class Steady(Replica):
         await super().serve(questions)
 
     async def _propose(self) -> bool:
-        goes_on = await super()._propose()
+        is_running = await super()._propose()
         now = time.monotonic()
         if self._answered_at is not None:
             self._longest_pause = max(self._longest_pause, now - self._answered_at)
         self._answered_at = now
         self._answers += 1
-        return goes_on
+        return is_running
 
     async def _pauses(self) -> dict[str, float]:
         """Return the number of answers, the longest pause between two and the longest stall, since the last call.
@@ -53,8 +53,8 @@ class Steady(Replica):
     async def _watch_stalls(self) -> None:
         while True:
             slept_at = time.monotonic()
-            await asyncio.sleep(LOOK_S)
-            self._longest_stall = max(self._longest_stall, time.monotonic() - slept_at - LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            self._longest_stall = max(self._longest_stall, time.monotonic() - slept_at - CHECK_INTERVAL_S)
 
 
 if __name__ == "__main__":

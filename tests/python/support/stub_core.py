@@ -45,7 +45,7 @@ class StubCore:
         self._wake()
 
     def end(self, error: BaseException) -> None:
-        """Close, or stop with a FatalError."""
+        """Mark the core as closed or stopped, and fail all waits with `error`."""
         self.stopped = error
         self._wake()
 

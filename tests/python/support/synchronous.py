@@ -16,7 +16,7 @@ CALLS = 5
 
 
 def forks(cluster: aioraft.sync.Client) -> None:
-    """Fork under load, as gunicorn with a preloaded application and Celery do; each child counts by itself."""
+    """Fork under load, as gunicorn with a preloaded application and Celery do; each child increments a counter."""
     hits = cluster.object(Counter, "hits")
     lock = cluster.lock("shared")  # created before the fork, entered after it
     ended = threading.Event()
@@ -55,7 +55,7 @@ def forks(cluster: aioraft.sync.Client) -> None:
 
 
 def forks_holders(cluster: aioraft.sync.Client) -> None:
-    """Let a daemon thread hold a lock at the end of a child, which does not run `atexit` handlers."""
+    """Fork a child that exits while its daemon thread holds a lock. The child runs no `atexit` handlers."""
 
     def work() -> None:
         held = threading.Event()
@@ -76,7 +76,7 @@ def forks_holders(cluster: aioraft.sync.Client) -> None:
 
 
 def ends(cluster: aioraft.sync.Client) -> None:
-    """End while daemon threads hold a lock, wait for one, call, and iterate."""
+    """Exit while daemon threads hold a lock, wait for that lock, send commands, and iterate over commits."""
     working = threading.Barrier(5)
     hits = cluster.object(Counter, "hits")
 

@@ -127,7 +127,7 @@ def test_leaders_are_killed_and_the_others_pauses_measured(tmp_path: pathlib.Pat
     assert all(0 < first <= last for first, last in pauses_s)
 
 
-def test_what_callers_of_a_web_service_see_is_measured(tmp_path: pathlib.Path) -> None:
+def test_the_failover_of_a_web_service_is_measured(tmp_path: pathlib.Path) -> None:
     short = ("--kills", "1", "--per-second", "50", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
     command = [sys.executable, str(BENCHES / "web_failover.py"), *short]
     done = subprocess.run(command, capture_output=True, text=True, timeout=110, check=False)
@@ -137,7 +137,7 @@ def test_what_callers_of_a_web_service_see_is_measured(tmp_path: pathlib.Path) -
     assert all(len(kill["requests"]) > 100 for kill in kills)
 
 
-def test_what_fails_is_a_row_that_says_so() -> None:
+def test_the_tables_report_failed_rounds() -> None:
     load = Load(in_flight=1)
     good = {"rate": 4.0, "p50_ms": 1.0, "p99_ms": 2.0, "cpu_us": 3.0, "peak_mib": 5.0}
     rounds = [

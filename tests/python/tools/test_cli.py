@@ -1,4 +1,4 @@
-"""The command `aioraft`: what holds for all of its commands."""
+"""The command `aioraft`: behaviour that all its subcommands share."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def help_of(*arguments: str) -> str:
     return said.getvalue()
 
 
-def test_it_is_installed_under_its_name() -> None:
+def test_the_aioraft_script_is_installed() -> None:
     script = pathlib.Path(sys.executable).with_name("aioraft")
     done = subprocess.run([script, "--version"], capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stdout) == (0, f"aioraft {aioraft.__version__}\n")
@@ -57,7 +57,7 @@ def test_each_help_and_the_documentation_say_what_the_exit_statuses_mean() -> No
         assert f"aioraft {it.name}" in documented
 
 
-def test_a_command_is_found_without_the_modules_of_others() -> None:
+def test_a_command_is_found_without_loading_the_other_command_modules() -> None:
     everything = [it.name for it in _cli.commands()]
     for module, names in _cli._MODULES.items():
         for name in names:
@@ -76,7 +76,7 @@ def test_the_reference_has_all_types_of_the_json() -> None:
 @pytest.mark.parametrize(
     "arguments", [(), ("unheard-of",), ("inspect",), ("inspect", "a", "b"), ("inspect", "--js", "a")]
 )
-def test_wrong_arguments_are_said_with_how_it_is_used(arguments: tuple[str, ...]) -> None:
+def test_wrong_arguments_print_the_usage(arguments: tuple[str, ...]) -> None:
     done = command(*arguments)
     assert (done.returncode, done.stdout) == (Status.USAGE, "")
     assert done.stderr.startswith("usage: aioraft")
@@ -93,7 +93,7 @@ def test_wrong_arguments_are_said_with_how_it_is_used(arguments: tuple[str, ...]
         (("lock", "a", "--nod", "a:1", "--", "sh", "-c", "--what"), "there is no option --nod: did you mean --node?"),
     ],
 )
-def test_a_mistake_is_said_with_what_was_meant(
+def test_the_error_for_a_typo_suggests_a_correction(
     arguments: tuple[str, ...], meant: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as ended:
@@ -102,7 +102,7 @@ def test_a_mistake_is_said_with_what_was_meant(
     assert capsys.readouterr().err.endswith(f"error: {meant}\n")
 
 
-def test_what_is_always_the_same_may_stand_in_the_environment(
+def test_environment_variables_give_defaults_for_options(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     seen: list[list[object]] = []
@@ -123,13 +123,13 @@ def test_what_is_always_the_same_may_stand_in_the_environment(
     assert "has no port" in capsys.readouterr().err
 
 
-def test_an_interrupt_ends_it_without_a_traceback() -> None:
+def test_an_interrupt_ends_the_command_without_a_traceback() -> None:
     program = "import aioraft._cli as cli; cli.main = lambda: (_ for _ in ()).throw(KeyboardInterrupt); cli.run()"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stderr) == (-signal.SIGINT, "")
 
 
-def test_an_interrupt_while_it_is_imported_shows_no_traceback(tmp_path: pathlib.Path) -> None:
+def test_an_interrupt_during_imports_shows_no_traceback(tmp_path: pathlib.Path) -> None:
     (tmp_path / "asyncio.py").write_text("import signal, time; signal.raise_signal(signal.SIGINT); time.sleep(60)")
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
     for program in ([sys.executable, "-m", "aioraft"], [pathlib.Path(sys.executable).with_name("aioraft")]):
@@ -137,7 +137,7 @@ def test_an_interrupt_while_it_is_imported_shows_no_traceback(tmp_path: pathlib.
         assert (done.returncode, done.stderr) == (-signal.SIGINT, "")
 
 
-def test_what_a_command_raises_is_a_sentence_and_a_status(
+def test_a_command_error_becomes_a_message_and_an_exit_status(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def fail(_: object) -> Status:
@@ -148,7 +148,7 @@ def test_what_a_command_raises_is_a_sentence_and_a_status(
     assert capsys.readouterr().err == "aioraft inspect: it is broken: mend it\n"
 
 
-def test_importing_it_starts_nothing() -> None:
+def test_importing_the_cli_starts_no_thread_and_loads_few_modules() -> None:
     program = (
         "import sys, threading; import aioraft; aioraft.Node; before = set(sys.modules); import aioraft._cli; "
         "print(threading.active_count(), sorted(it for it in set(sys.modules) - before if 'aioraft' not in it))"
@@ -170,7 +170,7 @@ def test_importing_it_starts_nothing() -> None:
 
 
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
-def test_streams_that_the_caller_has_closed_are_no_fault(closed: str) -> None:
+def test_closed_standard_streams_cause_no_error(closed: str) -> None:
     for arguments, status in (("--version", Status.OK), ("status --node 127.0.0.1:1", Status.UNREACHABLE)):
         line = f"{sys.executable} -m aioraft {arguments} {closed}"
         done = subprocess.run(["sh", "-c", line], capture_output=True, text=True, timeout=60)
@@ -179,7 +179,7 @@ def test_streams_that_the_caller_has_closed_are_no_fault(closed: str) -> None:
 
 
 @pytest.mark.parametrize(("arguments", "missing"), [("serve --id 1", "aiohttp"), ("top --node a:1", "rich")])
-def test_what_is_not_installed_is_named_with_the_command_that_brings_it(
+def test_a_missing_package_is_reported_with_its_install_command(
     arguments: str, missing: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setitem(sys.modules, missing, None)

@@ -33,7 +33,7 @@ def node_of(number: int, members: dict[int, str], data: pathlib.Path, machine: a
 
 
 async def write(node: aioraft.Node[int], acknowledged: list[int]) -> None:
-    """Add 1 again and again."""
+    """Add 1 until cancelled, and record each acknowledged total."""
     while True:
         acknowledged.append(await node.propose(b"1"))
 
@@ -44,7 +44,7 @@ async def token_of(calls: aioraft.Calls[Any]) -> int:
 
 
 @pytest.mark.asyncio
-async def test_a_cluster_that_is_lost_begins_anew(
+async def test_a_lost_cluster_is_restored_from_a_backup_taken_under_load(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
     file = tmp_path / "backup"
@@ -86,7 +86,9 @@ async def test_a_cluster_that_is_lost_begins_anew(
 
         # A node of the former cluster is refused, and reports why. An empty node joins under the same id.
         async with node_of(3, members, tmp_path / "former/node-3", Kept()) as former:
-            await until(lambda: "formed apart" in (former.members()[1].trouble or ""), "the former node to be refused")
+            await until(
+                lambda: "formed separately" in (former.members()[1].trouble or ""), "the former node to be refused"
+            )
             assert set(first.members()) == {1}
         second = Kept()
         async with node_of(2, members, tmp_path / "new-2", second) as joining:
@@ -97,7 +99,7 @@ async def test_a_cluster_that_is_lost_begins_anew(
 
 
 @pytest.mark.asyncio
-async def test_where_no_majority_runs_a_node_gives_what_it_has(
+async def test_a_stale_backup_needs_no_majority(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
     file = tmp_path / "backup"
@@ -118,7 +120,7 @@ async def test_where_no_majority_runs_a_node_gives_what_it_has(
 
 
 @pytest.mark.asyncio
-async def test_what_stands_in_the_way_is_said_and_stays(
+async def test_a_failed_backup_or_restore_reports_why_and_leaves_existing_files_in_place(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
     letter, folder = tmp_path / "letter", tmp_path / "folder"
@@ -143,7 +145,7 @@ async def test_what_stands_in_the_way_is_said_and_stays(
 
 
 @pytest.mark.asyncio
-async def test_a_directory_with_data_is_left_alone(
+async def test_restore_refuses_a_directory_that_has_data(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
     file = tmp_path / "backup"

@@ -28,13 +28,13 @@ def typed(capsys: pytest.CaptureFixture[str]) -> Typed:
     return Typed(capsys)
 
 
-async def grown(done: list[int]) -> None:
+async def wait_for_growth(done: list[int]) -> None:
     """Wait until `done` has grown."""
     before = len(done)
     await until(lambda: len(done) > before, "more to be done")
 
 
-async def test_all_groups_go_on_in_a_new_cluster_and_grow_with_it(
+async def test_all_groups_are_restored_and_replicated_to_new_members(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
     file = str(tmp_path / "backup")
@@ -88,7 +88,7 @@ async def test_all_groups_go_on_in_a_new_cluster_and_grow_with_it(
             assert await (await rooms[1].open("cellar")).state.say("anew", timeout=DEADLINE_S) == 1
 
 
-async def test_groups_on_some_members_are_fetched_from_those(
+async def test_a_backup_fetches_groups_from_the_members_that_have_them(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
     file, totals = str(tmp_path / "backup"), {str(number): 10 * number for number in range(9)}
@@ -107,7 +107,7 @@ async def test_groups_on_some_members_are_fetched_from_those(
                 assert await (await restored.open(name)).propose(b"1", timeout=DEADLINE_S) == total + 1
 
 
-async def test_groups_that_come_go_and_change_meanwhile(
+async def test_a_backup_is_restorable_when_groups_are_created_removed_and_written_during_it(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
     async def write(group: aioraft.Group[Counter], done: list[int]) -> None:
@@ -142,13 +142,13 @@ async def test_groups_that_come_go_and_change_meanwhile(
                     others = node.groups("rooms", Room)
                     for name in others:
                         await others[name].state.say("there", timeout=DEADLINE_S)
-            await grown(gone)
+            await wait_for_growth(gone)
         for task in working:
             task.cancel()
         await asyncio.wait(working)
 
 
-async def test_a_group_that_no_program_uses_is_refused_or_left_out(
+async def test_a_group_that_no_program_uses_fails_the_backup_or_is_omitted_with_stale(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
     file = str(tmp_path / "backup")
@@ -178,7 +178,7 @@ async def test_a_group_that_no_program_uses_is_refused_or_left_out(
             assert await (await rooms[0].open("lobby")).state.say("anew") == 1
 
 
-async def test_a_group_without_snapshots_is_named(
+async def test_the_error_names_a_group_without_snapshots(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
     async with raft_cluster(1, Kept) as cluster:

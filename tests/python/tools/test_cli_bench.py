@@ -1,4 +1,4 @@
-"""`aioraft bench`: a short run, and what it says when it cannot run."""
+"""`aioraft bench`: a short run, and its errors when it cannot run."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def bench(folder: pathlib.Path, *arguments: str) -> subprocess.CompletedProcess[
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=100)
 
 
-def test_three_nodes_are_measured_and_leave_nothing(tmp_path: pathlib.Path) -> None:
+def test_three_nodes_are_measured_and_leave_no_files(tmp_path: pathlib.Path) -> None:
     done = bench(tmp_path, "--in-flight", "16", "--config", "configs:GOOD", "--json")
     assert done.returncode == Status.OK, done.stderr
     report = json.loads(done.stdout)
@@ -41,7 +41,7 @@ def test_three_nodes_are_measured_and_leave_nothing(tmp_path: pathlib.Path) -> N
     assert sorted(it.name for it in tmp_path.iterdir() if it.name != "__pycache__") == ["configs.py"]
 
 
-def test_for_people_there_is_a_histogram(tmp_path: pathlib.Path) -> None:
+def test_the_text_output_has_a_histogram(tmp_path: pathlib.Path) -> None:
     done = bench(tmp_path, "--nodes", "1", "--in-flight", "4", "--value-bytes", "4096", "--seconds", "1.5")
     assert done.returncode == Status.OK, done.stderr
     assert "1 node, 4 in flight, 4096 bytes each, for 1.5 s" in done.stdout
@@ -50,7 +50,7 @@ def test_for_people_there_is_a_histogram(tmp_path: pathlib.Path) -> None:
     assert "proposals answered" in done.stderr
 
 
-def test_a_configuration_that_is_none_is_said_once(tmp_path: pathlib.Path) -> None:
+def test_an_invalid_config_option_is_reported_in_one_line(tmp_path: pathlib.Path) -> None:
     for name in ("configs:MISSING", "nowhere:X", "configs:aioraft"):
         done = bench(tmp_path, "--config", name)
         assert (done.returncode, done.stdout) == (Status.USAGE, "")
@@ -58,7 +58,7 @@ def test_a_configuration_that_is_none_is_said_once(tmp_path: pathlib.Path) -> No
         assert len(done.stderr.splitlines()) == 1
 
 
-def test_a_module_that_prints_is_in_nobodys_way(tmp_path: pathlib.Path) -> None:
+def test_a_config_module_that_prints_does_not_corrupt_the_json(tmp_path: pathlib.Path) -> None:
     (tmp_path / "loud.py").write_text("import aioraft\nprint('settings are read')\nCONFIG = aioraft.Config()\n")
     done = bench(tmp_path, "--nodes", "1", "--in-flight", "4", "--config", "loud:CONFIG", "--json")
     assert done.returncode == Status.OK, done.stderr
@@ -66,19 +66,19 @@ def test_a_module_that_prints_is_in_nobodys_way(tmp_path: pathlib.Path) -> None:
     assert "settings are read" in done.stderr
 
 
-def test_what_a_node_refuses_is_said(tmp_path: pathlib.Path) -> None:
+def test_a_refused_proposal_is_reported(tmp_path: pathlib.Path) -> None:
     done = bench(tmp_path, "--nodes", "1", "--config", "configs:SMALL", "--value-bytes", "2000")
     assert (done.returncode, done.stdout) == (Status.REFUSED, "")
     assert "max_entry_bytes" in done.stderr
 
 
-def test_a_folder_that_cannot_be_written_to_is_said(tmp_path: pathlib.Path) -> None:
+def test_an_unwritable_folder_is_reported(tmp_path: pathlib.Path) -> None:
     done = bench(tmp_path, "--dir", str(tmp_path / "none"))
     assert (done.returncode, done.stdout) == (Status.UNREADABLE, "")
     assert "--dir" in done.stderr
 
 
-def test_ctrl_c_ends_it_and_leaves_nothing(tmp_path: pathlib.Path) -> None:
+def test_ctrl_c_ends_the_benchmark_and_leaves_no_files(tmp_path: pathlib.Path) -> None:
     command = [sys.executable, "-m", "aioraft", "bench", "--nodes", "1", "--seconds", "60"]
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:
         assert running.stderr is not None

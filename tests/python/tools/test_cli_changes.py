@@ -23,7 +23,7 @@ pytestmark = pytest.mark.asyncio
 
 
 @contextlib.asynccontextmanager
-async def newcomer(number: int, own: socket.socket, cluster: Any) -> AsyncIterator[aioraft.Node[int]]:
+async def new_member(number: int, own: socket.socket, cluster: Any) -> AsyncIterator[aioraft.Node[int]]:
     """Run a newly added member of the cluster."""
     members = {node.id: node.address for node in cluster.nodes} | {number: address_of(own)}
     node = aioraft.Node(
@@ -71,7 +71,7 @@ async def test_a_node_is_added_promoted_demoted_and_removed(raft_cluster: RaftCl
         (line,) = (it for it in table.splitlines() if it.lstrip().startswith("4 "))
         assert "learner" in line
         assert line.endswith("rack=, zone=b")
-        async with newcomer(4, own, cluster) as fourth:
+        async with new_member(4, own, cluster) as fourth:
             assert await said("promote", "4", "--node", other.address) == "node 4 votes now\n"
             assert await roles(fourth) == {1: True, 2: True, 3: True, 4: True}
             assert await fourth.propose(b"5") == 5
@@ -87,7 +87,7 @@ async def test_a_node_is_added_promoted_demoted_and_removed(raft_cluster: RaftCl
         assert "never used again" in refused
 
 
-async def test_the_node_that_is_asked_may_be_the_one_that_leaves(raft_cluster: RaftCluster) -> None:
+async def test_a_leader_can_be_asked_to_remove_itself(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         removed = await as_json("remove", str(leader.id), "--node", leader.address)
@@ -98,7 +98,7 @@ async def test_the_node_that_is_asked_may_be_the_one_that_leaves(raft_cluster: R
         assert set(await roles(other)) == {1, 2, 3} - {leader.id}
 
 
-async def test_several_change_at_once(raft_cluster: RaftCluster) -> None:
+async def test_several_members_are_demoted_at_once(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(5, Adder) as cluster:
         leader = await cluster.leader()
         one, two, *_ = sorted({1, 2, 3, 4, 5} - {leader.id})
@@ -108,7 +108,7 @@ async def test_several_change_at_once(raft_cluster: RaftCluster) -> None:
         assert voters == {1, 2, 3, 4, 5} - {one, two}
 
 
-async def test_what_cannot_be_is_refused_and_what_takes_too_long_is_late(raft_cluster: RaftCluster) -> None:
+async def test_invalid_changes_are_refused_and_slow_ones_time_out(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         leader = await cluster.leader()
         for arguments, expected in (
@@ -127,7 +127,7 @@ async def test_what_cannot_be_is_refused_and_what_takes_too_long_is_late(raft_cl
         assert await leader.propose(b"2") == 2
 
 
-async def test_nobody_is_added_in_the_place_of_another(raft_cluster: RaftCluster) -> None:
+async def test_add_refuses_the_id_or_address_of_another_member(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(2, Adder) as cluster:
         leader = await cluster.leader()
         other = next(node for node in cluster.nodes if node is not leader)
@@ -144,14 +144,14 @@ async def test_nobody_is_added_in_the_place_of_another(raft_cluster: RaftCluster
             for _ in range(2):
                 assert (await as_json("add", address_of(own), *asked))["ids"] == [3]
             assert "node 3 may join, without a vote: start it at" in await said("add", address_of(own), *asked)
-            async with newcomer(3, own, cluster) as third:
+            async with new_member(3, own, cluster) as third:
                 await third.read_barrier()
                 assert "node 3 is a member already: give it a vote" in await said("add", third.address, *asked)
             assert leader.members()[other.id].address == other.address
             assert await roles(leader) == {1: True, 2: True, 3: False}
 
 
-async def test_what_would_end_the_quorum_takes_force(raft_cluster: RaftCluster) -> None:
+async def test_a_removal_that_would_lose_the_quorum_needs_force(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         other, lost = (node for node in cluster.nodes if node is not leader)
@@ -168,7 +168,7 @@ async def test_what_would_end_the_quorum_takes_force(raft_cluster: RaftCluster) 
         assert (await as_json(*arguments, "--force"))["ids"] == [other.id]
 
 
-async def test_members_go_by_their_names(raft_cluster: RaftCluster) -> None:
+async def test_members_can_be_given_by_name(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         leader = await cluster.leader()
         one, two = (node for node in cluster.nodes if node is not leader)

@@ -144,7 +144,9 @@ def test_an_interrupted_export_leaves_nothing_behind(tmp_path: pathlib.Path, num
 
 
 @pytest.mark.asyncio
-async def test_what_cannot_be_imported_is_said(raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path) -> None:
+async def test_lines_that_cannot_be_imported_are_reported(
+    raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
+) -> None:
     file = tmp_path / "objects.jsonl"
 
     async def refused(*lines: str, status: Status = Status.USAGE) -> str:
@@ -160,7 +162,7 @@ async def test_what_cannot_be_imported_is_said(raft_cluster: RaftCluster, typed:
         assert "line 1: a line of a Dict has object, kind, key, value" in await refused(good.replace("value", "price"))
         assert "line 2: 'prices' is a Map, and was a Dict" in await refused(good, good.replace("Dict", "Map"))
         for key in ('["bolt", 1]', "5", "null"):
-            assert "line 2: a key of a Dict is a text" in await refused(good, good.replace('"bolt"', key))
+            assert "line 2: a key of a Dict must be a string" in await refused(good, good.replace('"bolt"', key))
         for levels in (150, 900):
             deep = good.replace("0.25", "[" * levels + "]" * levels)
             said = await refused(deep, status=Status.REFUSED if levels == 150 else Status.USAGE)
@@ -173,7 +175,7 @@ async def test_what_cannot_be_imported_is_said(raft_cluster: RaftCluster, typed:
 
 
 @pytest.mark.asyncio
-async def test_groups_are_left_out_and_that_is_said(
+async def test_export_reports_that_groups_are_left_out(
     raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with raft_cluster(1, lambda: Objects({"hits": Counter()})) as cluster:
@@ -189,7 +191,7 @@ async def test_groups_are_left_out_and_that_is_said(
 
 
 @pytest.mark.asyncio
-async def test_the_state_of_a_group_is_written_whichever_node_is_asked(raft_cluster: RaftCluster, typed: Typed) -> None:
+async def test_a_group_is_exported_through_any_node(raft_cluster: RaftCluster, typed: Typed) -> None:
     async with raft_cluster(3, Kept) as cluster:
         carts = [node.groups("carts", Dict[int], replicas=1) for node in cluster.nodes]
         hits = [node.groups("hits", Counter) for node in cluster.nodes]
@@ -214,11 +216,11 @@ async def test_the_state_of_a_group_is_written_whichever_node_is_asked(raft_clus
 @pytest.mark.parametrize(
     ("error", "said"),
     [
-        (aioraft.OutcomeUnknownError("too late"), "too late; the lines up to 2 may be imported: compare before"),
+        (aioraft.OutcomeUnknownError("too late"), "too late; the lines up to 2 may have been imported: check before"),
         (aioraft.NotCommittedError("refused"), "refused; the lines up to 1 are imported\n"),
     ],
 )
-async def test_an_import_that_ends_half_way_says_how_far_it_came(
+async def test_an_import_that_fails_half_way_reports_its_progress(
     raft_cluster: RaftCluster,
     typed: Typed,
     tmp_path: pathlib.Path,
@@ -241,7 +243,7 @@ async def test_an_import_that_ends_half_way_says_how_far_it_came(
 
 
 @pytest.mark.asyncio
-async def test_the_state_of_a_group_is_put_into_another_one(
+async def test_the_state_of_a_group_is_imported_into_another_group(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
     async with raft_cluster(1, Kept) as cluster:
@@ -262,7 +264,7 @@ async def test_the_state_of_a_group_is_put_into_another_one(
 
 
 @pytest.mark.asyncio
-async def test_what_is_no_ready_made_object_is_named(
+async def test_export_names_objects_that_are_not_ready_made(
     raft_cluster: RaftCluster, typed: Typed, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with raft_cluster(1, lambda: Objects({"hits": Counter(), "sum": Total()})) as cluster:

@@ -24,7 +24,7 @@ from test_cli_nodes import all_connected, as_json, complaint, said
 from waiting import until
 
 
-async def has_leaders(groups: Iterable[aioraft.Group[Any]]) -> None:
+async def wait_for_leaders(groups: Iterable[aioraft.Group[Any]]) -> None:
     """Wait until all these copies know the leader of their group."""
     found = list(groups)
     await until(lambda: all(copy.status().leader is not None for copy in found), "all groups have leaders")
@@ -36,7 +36,7 @@ async def test_groups_are_listed_with_what_a_node_knows_of_them(raft_cluster: Ra
         rooms, sums = groups_of(cluster.nodes, "rooms", Room), groups_of(cluster.nodes, "sums", Kept)
         lobby, cellar = await open_on_all(rooms, "lobby"), await open_on_all(rooms, "cellar")
         total = await open_on_all(sums, "a\x1b[2Jb\nc")
-        await has_leaders([*lobby, *cellar, *total])
+        await wait_for_leaders([*lobby, *cellar, *total])
         for _ in range(50):
             await cellar[0].state.say("x" * 100)
         await total[0].propose(b"7" + b" " * 20_000)
@@ -95,12 +95,12 @@ async def test_the_snapshot_of_a_node_includes_its_groups(raft_cluster: RaftClus
         assert one["two"].status().snapshot_index > 1
         await node.groups("failing", Failing).open("three")
         refused = await complaint("snapshot", "--node", node.address, status=Status.REFUSED)
-        assert "of 2 groups; there is none of the group failing/three: " in refused
+        assert "of 2 groups; there is no snapshot of the group failing/three: " in refused
         assert "told to fail" in refused
 
 
 @pytest.mark.asyncio
-async def test_the_snapshot_of_a_group_counts_and_its_log_becomes_shorter(raft_cluster: RaftCluster) -> None:
+async def test_a_snapshot_of_a_group_counts_in_its_size_and_shortens_its_log(raft_cluster: RaftCluster) -> None:
     config = aioraft.Config(snapshot_trail=0)
     async with raft_cluster(1, Adder, config=config) as cluster:
         [node] = cluster.nodes
@@ -125,7 +125,7 @@ async def test_status_counts_the_groups(raft_cluster: RaftCluster) -> None:
         assert await said("groups", "--node", cluster.nodes[0].address) == "there are no groups\n"
         rooms = groups_of(cluster.nodes, "rooms", Room)
         copies = [copy for name in "abcde" for copy in await open_on_all(rooms, name)]
-        await has_leaders(copies)
+        await wait_for_leaders(copies)
 
         def counted(key: str) -> list[int]:
             return [getattr(node.status().groups, key) for node in cluster.nodes]
@@ -145,7 +145,7 @@ async def test_status_counts_the_groups(raft_cluster: RaftCluster) -> None:
 
 
 class Breaking(Kept):
-    """Its `apply` raises an `OSError`, which might not occur on all replicas."""
+    """Raises an `OSError` for `b"break"`. That stops the copy, because other replicas might not get the error."""
 
     def apply(self, entry: aioraft.Entry) -> int:
         if entry.data == b"break":
@@ -208,7 +208,7 @@ async def test_locks_of_a_group_are_listed_and_released(raft_cluster: RaftCluste
 
 
 @pytest.mark.asyncio
-async def test_groups_on_other_nodes_are_shown_as_those_know_them(raft_cluster: RaftCluster) -> None:
+async def test_groups_on_other_nodes_are_shown_with_the_data_of_those_nodes(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         await all_connected(cluster)
         sums = [node.groups("sums", Kept, replicas=1) for node in cluster.nodes]
@@ -233,7 +233,7 @@ async def test_the_leader_of_a_group_is_transferred(raft_cluster: RaftCluster) -
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         first = (await cluster.leader()).id
         lobby = await open_on_all(groups_of(cluster.nodes, "rooms", Room), "lobby")
-        await has_leaders(lobby)
+        await wait_for_leaders(lobby)
         leader = lobby[0].status().leader
         to, asked = (node for node in cluster.nodes if node.id != leader)
         transfer = ("transfer", str(to.id), "--node", asked.address, "--group", "rooms/lobby")
@@ -313,7 +313,7 @@ def test_a_group_is_a_kind_and_a_name(group: str, capsys: pytest.CaptureFixture[
 
 
 @pytest.mark.parametrize("typed", [("groups", "--kind"), ("groups", "--name"), ("transfer", "--group")], ids=" ".join)
-def test_text_that_is_no_text_is_refused(typed: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_argument_that_is_not_utf8_is_refused(typed: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         _cli.main([*typed, "a/\udcff", "--node", "a:1"])  # how Python decodes an argument with the byte 0xff
     assert ended.value.code == Status.USAGE

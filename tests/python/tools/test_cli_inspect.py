@@ -1,4 +1,4 @@
-"""`aioraft inspect`: says what is in a data directory, and changes nothing there."""
+"""`aioraft inspect`: reports the contents of a data directory, and changes nothing there."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def data_dir(tmp_path: pathlib.Path) -> pathlib.Path:
 
 
 @pytest.mark.asyncio
-async def test_it_says_what_is_there(data_dir: pathlib.Path) -> None:
+async def test_inspect_reports_the_contents_of_a_directory(data_dir: pathlib.Path) -> None:
     report = looked(data_dir)
     assert (report["data_dir"], report["format"], report["locked"], report["damage"]) == (str(data_dir), 1, False, [])
     node, log, hard_state = report["node"], report["log"], report["hard_state"]
@@ -96,7 +96,7 @@ async def test_it_says_what_is_there(data_dir: pathlib.Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_running_nodes_directory_is_said_to_be_in_use_and_read(tmp_path: pathlib.Path) -> None:
+async def test_a_running_nodes_directory_is_read_and_reported_as_locked(tmp_path: pathlib.Path) -> None:
     data_dir = tmp_path / "data"
 
     async def look() -> Any:
@@ -130,7 +130,7 @@ async def work(node: aioraft.Node[int]) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_was_killed_left_what_it_had_answered_for(tmp_path: pathlib.Path) -> None:
+async def test_a_killed_nodes_directory_has_all_acknowledged_entries(tmp_path: pathlib.Path) -> None:
     data_dir = tmp_path / "data"
     program = f"""
 import asyncio, os, pathlib, sys
@@ -183,7 +183,9 @@ DAMAGES: dict[str, Callable[[pathlib.Path], None]] = {
 
 @pytest.mark.parametrize("harm", DAMAGES.values(), ids=DAMAGES)
 @pytest.mark.asyncio
-async def test_damage_is_said_as_the_node_says_it(harm: Callable[[pathlib.Path], None], data_dir: pathlib.Path) -> None:
+async def test_inspect_and_the_node_report_damage_in_the_same_words(
+    harm: Callable[[pathlib.Path], None], data_dir: pathlib.Path
+) -> None:
     harm(data_dir)
     report = looked(data_dir, status=Status.PROBLEM_FOUND)
     said = command("inspect", str(data_dir))
@@ -205,7 +207,7 @@ async def test_a_log_that_lost_its_end_is_shown_as_far_as_it_goes(data_dir: path
     assert report["membership"]["committed"] is None
 
 
-def test_what_cannot_be_looked_at_is_said_in_one_sentence(tmp_path: pathlib.Path) -> None:
+def test_a_path_that_is_not_a_data_directory_is_reported_in_one_line(tmp_path: pathlib.Path) -> None:
     (tmp_path / "file").write_text("")
     for path in (
         tmp_path,
@@ -220,10 +222,10 @@ def test_what_cannot_be_looked_at_is_said_in_one_sentence(tmp_path: pathlib.Path
             assert done.stderr == f"aioraft inspect: {path} {reason}\n"
 
 
-def looked_as_nobody(data_dir: pathlib.Path) -> subprocess.CompletedProcess[str]:
+def inspect_unprivileged(data_dir: pathlib.Path) -> subprocess.CompletedProcess[str]:
     """Run `inspect` without the rights of root, who ignores file modes."""
     program = """
-import locale, os, shutil, sys  # argparse imports two of them late, and nobody may not be able to read them
+import locale, os, shutil, sys  # argparse imports locale and shutil late, when the user "nobody" might lack access
 from aioraft._cli import _data_dir, main
 if os.geteuid() == 0:
     os.setgroups([])
@@ -236,31 +238,29 @@ sys.exit(main(["inspect", "--json", sys.argv[1]]))
 
 
 @pytest.mark.asyncio
-async def test_it_needs_no_permission_to_write(data_dir: pathlib.Path) -> None:
+async def test_inspect_needs_no_permission_to_write(data_dir: pathlib.Path) -> None:
     with tempfile.TemporaryDirectory() as home:  # other users cannot enter pytest's directories
         pathlib.Path(home).chmod(0o755)
         data_dir = pathlib.Path(shutil.copytree(data_dir, pathlib.Path(home) / "data"))
         for path in (data_dir, *data_dir.rglob("*")):
             path.chmod(0o555 if path.is_dir() else 0o444)
         before = traces(data_dir)
-        done = looked_as_nobody(data_dir)
+        done = inspect_unprivileged(data_dir)
         assert before == traces(data_dir)
         assert (done.returncode, done.stderr) == (0, "")
         assert json.loads(done.stdout)["damage"] == []
 
         (data_dir / "guard").chmod(0)
-        done = looked_as_nobody(data_dir)
+        done = inspect_unprivileged(data_dir)
         assert (done.returncode, done.stdout) == (Status.UNREADABLE, "")
-        reason = r"Permission denied \(os error 13\); look at it as the user that runs the node, and check the disk"
+        reason = r"Permission denied \(os error 13\); inspect it as the user that runs the node, and check the disk"
         assert re.fullmatch(rf"aioraft inspect: cannot open \S+/guard: {reason}\n", done.stderr)
         for path in (data_dir, *data_dir.rglob("*")):
             path.chmod(0o755)
 
 
 @pytest.mark.asyncio
-async def test_nothing_stays_behind_in_the_place_for_temporary_files(
-    data_dir: pathlib.Path, tmp_path: pathlib.Path
-) -> None:
+async def test_inspect_leaves_no_temporary_files(data_dir: pathlib.Path, tmp_path: pathlib.Path) -> None:
     scratch = tmp_path / "scratch"
 
     def look() -> subprocess.CompletedProcess[str]:
@@ -278,7 +278,7 @@ async def test_nothing_stays_behind_in_the_place_for_temporary_files(
 
 
 @pytest.mark.asyncio
-async def test_an_answer_that_cannot_be_written_is_said(data_dir: pathlib.Path) -> None:
+async def test_a_failed_write_to_standard_output_is_reported(data_dir: pathlib.Path) -> None:
     with pathlib.Path("/dev/full").open("w") as full:
         arguments = [sys.executable, "-m", "aioraft", "inspect", str(data_dir)]
         done = subprocess.run(arguments, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60)

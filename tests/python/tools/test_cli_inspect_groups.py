@@ -24,7 +24,7 @@ pytestmark = pytest.mark.asyncio
 
 
 def only_dir(home: pathlib.Path) -> pathlib.Path:
-    """Return the data directory of the only node there."""
+    """Return the only data directory under `home`."""
     (data_dir,) = (path.parent for path in home.rglob("FORMAT"))
     return data_dir
 
@@ -97,7 +97,7 @@ async def test_many_groups_are_counted_by_kind(raft_cluster: RaftCluster, tmp_pa
     assert looked(only_dir(tmp_path), "--group", "sums/29")["log"]["entries"]["application"] == 1
 
 
-async def test_a_killed_nodes_groups_are_known(tmp_path: pathlib.Path) -> None:
+async def test_a_killed_nodes_groups_are_listed(tmp_path: pathlib.Path) -> None:
     """The creation of a group may be committed before the commit index on the disk covers it."""
     program = f"""
 import asyncio, os, aioraft
@@ -116,7 +116,7 @@ asyncio.run(main())
     assert looked(tmp_path / "data", "--group", "carts/c")["log"]["entries"]["application"] == 1
 
 
-async def test_of_a_damaged_directory_names_are_shown_as_far_as_they_are_known(
+async def test_a_damaged_directory_shows_the_group_names_that_are_readable(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
     async with raft_cluster(1, Kept, config=aioraft.Config(snapshot_trail=0), data_dir=tmp_path) as cluster:
@@ -148,7 +148,7 @@ async def test_of_a_damaged_directory_names_are_shown_as_far_as_they_are_known(
     assert "damage" in shown(data_dir, status=Status.PROBLEM_FOUND)
 
 
-async def test_a_group_elsewhere_is_said_to_have_no_copy_here(
+async def test_a_group_on_another_node_is_shown_as_having_no_copy_here(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
     async with raft_cluster(2, Kept, data_dir=tmp_path) as cluster:
@@ -160,7 +160,7 @@ async def test_a_group_elsewhere_is_said_to_have_no_copy_here(
     for data_dir in [path.parent for path in tmp_path.rglob("FORMAT")]:
         groups = by_name(looked(data_dir))
         assert set(groups) == {"sums/a", "sums/b"}
-        # A copy that has moved away leaves its log.
+        # A node keeps the log of a copy that has moved away, so select the groups that have no log here.
         for lacking in [name for name, it in groups.items() if it["last_index"] is None]:
             count += 1
             assert re.search(rf"\n +{lacking} .*no copy here\n", f"\n{shown(data_dir)}".replace("groups ", "\n  "))

@@ -1,4 +1,4 @@
-"""`aioraft get`, `put`, `delete`, `watch` and `clients`, beside nodes of this process."""
+"""`aioraft get`, `put`, `delete`, `watch` and `clients`, against nodes that run in the test's process."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Run:
         return complained or printed
 
 
-async def test_what_is_put_is_got(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_keys_are_put_read_and_deleted(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
     async with raft_cluster(2, make) as cluster:
         one, other = (Run(node.address, capsys) for node in cluster.nodes)
         refused = Status.REFUSED
@@ -65,7 +65,7 @@ async def test_what_is_put_is_got(raft_cluster: RaftCluster, capsys: pytest.Capt
         assert "no object 'nowhere'" in await one.said("get", "nut", "--object", "nowhere", status=refused)
 
 
-async def test_values_that_json_lacks_are_spelled_out(
+async def test_values_that_json_lacks_are_printed_as_tagged_objects(
     raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with raft_cluster(1, make) as cluster:
@@ -79,7 +79,7 @@ async def test_values_that_json_lacks_are_spelled_out(
         assert json.loads(await run.said("get", "k", "--object", "any")) == spelled
 
 
-async def test_what_is_got_can_be_put(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_put_accepts_the_output_of_get(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
     async with raft_cluster(1, make) as cluster:
         run, values = Run(cluster.nodes[0].address, capsys), Dict[Any].on(cluster.nodes[0], "any")
         of_any, value = ("--object", "any"), [b"\xff\0", float("inf"), {1: {"$ref": "a"}}, {"$bytes": "aGk="}]
@@ -103,7 +103,7 @@ async def test_a_change_is_one_line_whatever_its_value_is() -> None:
     }
 
 
-async def test_each_change_is_a_line_until_ctrl_c(raft_cluster: RaftCluster) -> None:
+async def test_watch_prints_a_line_for_each_change_until_ctrl_c(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, make) as cluster:
         keys = Dict[str].on(cluster.nodes[0], "keys")
         await keys.put("a/1", "x\x1b")
@@ -134,7 +134,7 @@ async def test_clients_are_shown_with_their_nodes_and_what_they_hold(
         async with other.lock("own"):
             assert await run.said("clients") == "no client is known\n"
         async with (
-            aioraft.connect(leader.address, cluster=CLUSTER[1]) as idle,  # clients stay at the leader
+            aioraft.connect(leader.address, cluster=CLUSTER[1]) as idle,  # a client of the leader does not switch nodes
             aioraft.connect(leader.address, cluster=CLUSTER[1]) as client,
             client.lock("backup", note="nightly"),
             client.election("boss", note="nightly"),
@@ -153,13 +153,13 @@ async def test_clients_are_shown_with_their_nodes_and_what_they_hold(
             assert found["clients"][1].keys() == ListedClient.__annotations__.keys()
 
 
-async def test_clients_of_an_older_node_are_known_by_what_they_hold(
+async def test_clients_of_an_older_node_are_found_through_their_locks(
     raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     admin_client = _core.AdminClient
 
     class Older:
-        """A fake `AdminClient` of an older node, which does not know this request."""
+        """A fake `AdminClient` of an older node, which does not support the request `clients`."""
 
         def __init__(self, address: str, **settings: Any) -> None:
             self._client = admin_client(address, **settings)

@@ -88,7 +88,7 @@ async def test_ctrl_c_shows_no_traceback_while_the_interpreter_ends(raft_cluster
         assert process.returncode == -signal.SIGINT
 
 
-async def test_what_is_taken_is_not_run(raft_cluster: RaftCluster) -> None:
+async def test_the_command_does_not_run_if_the_lock_is_taken(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         async with node.lock("backup"):
@@ -162,7 +162,7 @@ WITHOUT_GUARD = (
         pytest.param(("-m", "aioraft"), "trap '' TERM; sleep 1000 >/dev/null 2>&1 & echo $!; wait", id="by-a-guard"),
     ],
 )
-async def test_the_command_ends_when_what_holds_the_lock_is_killed(
+async def test_the_command_ends_when_the_lock_holder_is_killed(
     raft_cluster: RaftCluster, program: tuple[str, ...], script: str
 ) -> None:
     briefly = ("--ttl", "2")
@@ -181,7 +181,7 @@ async def test_the_command_ends_when_what_holds_the_lock_is_killed(
 
 
 async def test_the_lock_of_a_killed_holder_lasts_for_its_ttl(raft_cluster: RaftCluster) -> None:
-    """The command needs that time to end."""
+    """The locked command needs that time to end after its holder is killed."""
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         async with running(*under(node, "sh", "-c", "echo; exec sleep 1000", options=("--ttl", "60"))) as process:
@@ -211,7 +211,7 @@ for each thread.
 """
 
 
-async def test_the_guard_adds_no_second_sigterm_when_what_holds_the_lock_is_killed() -> None:
+async def test_the_guard_adds_no_second_sigterm_when_the_lock_holder_is_killed() -> None:
     async with running(sys.executable, "-c", COUNTS_SIGNALS, program=("-c", ONE_THREAD)) as process:
         assert process.stdout is not None
         assert await process.stdout.readline() == b"runs\n"
@@ -225,10 +225,12 @@ async def test_a_stopped_script_keeps_the_lock_until_its_children_have_ended(
 ) -> None:
     done = tmp_path / "done"
     slow = f"(trap 'sleep 0.5; touch {done}; exit' TERM; echo runs; while :; do sleep 0.05; done) 2>/dev/null"
-    deaf = "(trap '' TERM; echo runs; exec sleep 100)"
+    ignores_sigterm = "(trap '' TERM; echo runs; exec sleep 100)"
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
-        async with running(*under(node, "sh", "-c", f"{slow} & {deaf} & wait", options=("--ttl", "3"))) as process:
+        async with running(
+            *under(node, "sh", "-c", f"{slow} & {ignores_sigterm} & wait", options=("--ttl", "3"))
+        ) as process:
             assert process.stdout is not None
             assert [await process.stdout.readline() for _ in range(2)] == [b"runs\n"] * 2
             process.terminate()
@@ -238,8 +240,8 @@ async def test_a_stopped_script_keeps_the_lock_until_its_children_have_ended(
             assert process.returncode == 128 + signal.SIGTERM
 
 
-async def test_who_is_elected_is_seen_by_the_nodes(raft_cluster: RaftCluster) -> None:
-    async def stand() -> None:
+async def test_the_nodes_see_the_winner_of_elect(raft_cluster: RaftCluster) -> None:
+    async def campaign() -> None:
         async with node.election("backup"):
             await for_ever()
 
@@ -250,7 +252,7 @@ async def test_who_is_elected_is_seen_by_the_nodes(raft_cluster: RaftCluster) ->
             assert await process.stdout.readline() == b"runs\n"
             first = await node.election("backup").leader()
             assert first.id != node.id
-            async with beside(stand()):
+            async with beside(campaign()):
                 process.terminate()
                 assert await process.wait() == 128 + signal.SIGTERM
                 async for leader in node.election("backup").leaders():
@@ -293,13 +295,13 @@ async def test_an_operator_sees_who_holds_a_lock_and_releases_it(raft_cluster: R
         async with one.lock("backup", ttl=1000):
             await other.read_barrier()
             status, _, complained = await run(*asked, "--release", "backup")
-            assert (status, "is held for less than its time to live" in complained) == (Status.REFUSED, True)
+            assert (status, "was granted less than its ttl ago" in complained) == (Status.REFUSED, True)
             status, _, complained = await run(*asked, "--release", "backup", "--token", "1")
             assert (status, "no holder has the token 1; give --token" in complained) == (Status.REFUSED, True)
         status, _, complained = await run(*asked, "--release", "import")
         assert (status, complained) == (Status.REFUSED, "aioraft locks: lock 'import': no node or client holds it\n")
 
 
-async def test_no_node_is_a_sentence() -> None:
-    status, _, complained = await run("lock", "a\0b".replace("\0", ""), "--node", "nowhere", "--", "true")
+async def test_an_invalid_node_address_is_a_usage_error() -> None:
+    status, _, complained = await run("lock", "ab", "--node", "nowhere", "--", "true")
     assert (status, "nowhere" in complained) == (Status.USAGE, True)

@@ -63,7 +63,7 @@ class Stock(Adder):
 
 
 async def run(*arguments: str, cluster: tuple[str, ...] = CLUSTER) -> subprocess.CompletedProcess[str]:
-    """Run a command beside the nodes of this process."""
+    """Run a command in a subprocess, without blocking the nodes that run in this process."""
     return await asyncio.to_thread(command, *arguments, *cluster)
 
 
@@ -106,7 +106,7 @@ def followers(cluster: Any, leader: aioraft.Node[Any]) -> list[aioraft.Node[Any]
 # Commands that report
 
 
-async def test_status_says_how_any_node_is(raft_cluster: RaftCluster) -> None:
+async def test_status_reports_on_leader_and_followers(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Stock, config=STEADY) as cluster:
         leader = await cluster.leader()
         await leader.propose(b"5")
@@ -143,7 +143,7 @@ async def test_status_says_how_any_node_is(raft_cluster: RaftCluster) -> None:
         assert re.search(r"snapshot +none yet\n", table)
 
 
-async def test_members_says_who_they_are(raft_cluster: RaftCluster) -> None:
+async def test_members_lists_the_same_members_on_every_node(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         leader = await cluster.leader()
         await all_connected(cluster)
@@ -167,7 +167,7 @@ async def test_the_keys_are_the_documented_ones(raft_cluster: RaftCluster) -> No
             assert keys_in(await as_json(name, "--node", leader.address)) == set(keys_of(kind))
 
 
-async def test_a_node_without_a_leader_is_unwell_and_says_what_is_missing(tmp_path: pathlib.Path) -> None:
+async def test_status_without_a_leader_reports_a_problem_and_the_missing_node(tmp_path: pathlib.Path) -> None:
     with nobody() as missing, socket.socket() as own:
         own.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{own.getsockname()[1]}"
@@ -203,7 +203,7 @@ async def test_transfer_asks_the_leader_whichever_node_is_named(raft_cluster: Ra
         assert "node 9 is not a voting member: name one of [1, 2, 3]" in refused
 
 
-async def test_a_leader_is_followed_a_few_times_and_named_where_it_cannot_be_asked(
+async def test_redirects_are_limited_and_the_error_names_a_leader_that_refuses(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     answers: dict[str, AdminError | int] = {}
@@ -246,7 +246,7 @@ async def test_a_leader_is_followed_a_few_times_and_named_where_it_cannot_be_ask
     assert "node 2 leads, not node 3" in capsys.readouterr().err
 
 
-async def test_a_table_cannot_command_a_terminal() -> None:
+async def test_tables_escape_control_characters() -> None:
     (line,) = _table.columns([(1, "a\x1b[2Jb\nc", "ä")])
     assert line == "1  a\\x1b[2Jb\\nc  ä"
     assert _table.sections([("one", ["a\rb"])]) == "one  a\\rb\n"
@@ -265,14 +265,14 @@ async def test_snapshot_is_taken_on_the_node_that_is_asked(raft_cluster: RaftClu
         assert f"a snapshot of entry {found['index']} is on" in await said("snapshot", "--node", other.address)
 
 
-async def test_a_state_machine_without_snapshots_says_so(raft_cluster: RaftCluster) -> None:
+async def test_snapshot_is_refused_for_a_state_machine_without_snapshots(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         leader = await cluster.leader()
         refused = await complaint("snapshot", "--node", leader.address, status=Status.REFUSED)
         assert "no snapshot()" in refused
 
 
-async def test_what_takes_too_long_is_late_and_goes_on(raft_cluster: RaftCluster) -> None:
+async def test_a_slow_snapshot_times_out_and_continues_on_the_node(raft_cluster: RaftCluster) -> None:
     machine = Stock()
     async with raft_cluster(1, lambda: machine) as cluster:
         leader = await cluster.leader()
@@ -286,7 +286,7 @@ async def test_what_takes_too_long_is_late_and_goes_on(raft_cluster: RaftCluster
 
 
 @pytest.mark.parametrize("end", ["crash", "close"])
-async def test_what_was_under_way_when_the_node_ended_may_have_been_done(raft_cluster: RaftCluster, end: str) -> None:
+async def test_the_outcome_is_unknown_if_the_node_ends_during_the_call(raft_cluster: RaftCluster, end: str) -> None:
     machine = Stock()
     async with raft_cluster(1, lambda: machine) as cluster:
         leader = await cluster.leader()
@@ -302,24 +302,24 @@ async def test_what_was_under_way_when_the_node_ended_may_have_been_done(raft_cl
             await leader.aclose()
         unknown = await calling
         machine.let_go.set()
-        assert ("no answer came" if end == "crash" else "look before you try again") in unknown
+        assert ("no answer came" if end == "crash" else "check its outcome before you retry") in unknown
 
 
 # Which node is asked
 
 
-async def test_the_first_node_that_can_be_asked_is(raft_cluster: RaftCluster) -> None:
+async def test_the_first_reachable_node_is_asked(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         leader = await cluster.leader()
         with nobody() as missing:
             for nodes in ((f"{missing}, {leader.address}",), (missing, "--node", leader.address)):
                 assert (await as_json("status", "--node", *nodes))["id"] == 1
             refused = await complaint("status", "--node", missing, status=Status.UNREACHABLE)
-            assert f"{missing}: it cannot be connected to (Connection refused" in refused
+            assert f"{missing}: cannot connect (Connection refused" in refused
             assert "does a node run there?" in refused
 
 
-async def test_another_clusters_node_is_not_asked(raft_cluster: RaftCluster) -> None:
+async def test_a_node_of_another_cluster_refuses_commands(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         leader = await cluster.leader()
         for name in ("status", "members", "transfer", "snapshot"):
@@ -330,7 +330,7 @@ async def test_another_clusters_node_is_not_asked(raft_cluster: RaftCluster) -> 
 
 
 @pytest.mark.parametrize("answer", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b"", b"\0" * 100, None], ids=repr)
-async def test_what_is_no_node_is_known(answer: bytes | None) -> None:
+async def test_a_server_that_is_not_a_node_is_recognised(answer: bytes | None) -> None:
     connected = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -351,7 +351,7 @@ async def test_what_is_no_node_is_known(answer: bytes | None) -> None:
         assert f"{address}: is it the port of an aioraft node?" in refused
 
 
-async def test_this_machines_own_address_is_this_machine() -> None:
+async def test_commands_from_any_address_of_this_machine_are_accepted() -> None:
     """A node that listens on a public address accepts commands from its own machine, from any of its addresses."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as route:
         try:
@@ -435,7 +435,7 @@ async def test_ctrl_c_ends_a_call(who: str) -> None:
         assert (out, err, process.returncode) == expected
 
 
-async def test_the_client_releases_the_gil_and_says_what_became_of_it(raft_cluster: RaftCluster) -> None:
+async def test_the_admin_client_releases_the_gil_and_reports_the_outcome(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         leader = await cluster.leader()
         client = _core.AdminClient(leader.address, cluster=CLUSTER[1])
@@ -452,7 +452,7 @@ async def test_the_client_releases_the_gil_and_says_what_became_of_it(raft_clust
 # Processes
 
 
-async def test_processes_under_load_are_asked_while_one_is_killed(tmp_path: pathlib.Path) -> None:
+async def test_commands_work_under_load_while_a_process_is_killed(tmp_path: pathlib.Path) -> None:
     random = make_random()
     async with three_processes(tmp_path, random.randrange(10**9)) as processes:
         nodes = ",".join(f"{host}:{port}" for host, port in (process.address for process in processes.all))
@@ -477,7 +477,7 @@ async def test_processes_under_load_are_asked_while_one_is_killed(tmp_path: path
         await processes.assert_counted_once()
 
 
-async def test_a_process_that_is_killed_in_the_middle_of_a_call_leaves_it_unknown(tmp_path: pathlib.Path) -> None:
+async def test_the_outcome_is_unknown_if_the_process_is_killed_during_the_call(tmp_path: pathlib.Path) -> None:
     random = make_random()
     async with three_of_kind(Snapshotting, tmp_path, random.randrange(10**9)) as processes:
         process = await processes.leader()

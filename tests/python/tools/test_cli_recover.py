@@ -1,4 +1,4 @@
-"""`aioraft recover`: a cluster whose quorum is lost for good goes on from one directory."""
+"""`aioraft recover`: a cluster that has permanently lost its quorum continues from one data directory."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Adder(aioraft.StateMachine[int]):
         self.total = int(data)
 
 
-async def three(raft_cluster: Any, path: pathlib.Path) -> dict[int, str]:
+async def run_three_nodes(raft_cluster: Any, path: pathlib.Path) -> dict[int, str]:
     """Run a cluster of three until its total is 55, stop it, and return its nodes' addresses."""
     async with raft_cluster(3, Adder, data_dir=path) as cluster:
         leader = await cluster.leader()
@@ -51,10 +51,10 @@ def directory(path: pathlib.Path, number: int) -> pathlib.Path:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("compacted", [False, True])
-async def test_one_node_goes_on_with_all_that_it_has(
+async def test_a_recovered_node_continues_alone_with_its_state(
     raft_cluster: Any, tmp_path: pathlib.Path, compacted: bool
 ) -> None:
-    members = await three(raft_cluster, tmp_path)
+    members = await run_three_nodes(raft_cluster, tmp_path)
     data = directory(tmp_path, 2)
     if compacted:
         async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
@@ -125,7 +125,7 @@ async def test_all_groups_go_on_with_the_state_that_the_directory_has(
                 assert await sums[0][name].propose(b"1", timeout=DEADLINE_S) == total + 1
             assert await rooms[0]["lobby"].state.read(timeout=DEADLINE_S) == ["hello"]
             assert await (await sums[0].open("new")).propose(b"5") == 5
-            # A new member gets them too.
+            # A new member gets the groups too.
             await node.add_learner(68, addresses[1], timeout=DEADLINE_S)
             await node.promote(68, timeout=DEADLINE_S)
             for name, total in totals.items():
@@ -136,7 +136,7 @@ async def test_all_groups_go_on_with_the_state_that_the_directory_has(
 
 
 @pytest.mark.asyncio
-async def test_a_group_of_which_there_is_no_copy_begins_anew_and_is_named(
+async def test_a_group_without_a_copy_starts_empty_and_is_reported(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
     async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
@@ -154,7 +154,7 @@ async def test_a_group_of_which_there_is_no_copy_begins_anew_and_is_named(
     data = directory(tmp_path, leader.id)
     shutil.copytree(data, tmp_path / "copy")
     assert recovered(tmp_path / "copy")["groups_without_copy"] == [["sums", "late"]]
-    before, _, after = asked(data, f"{leader.cluster}\n").stdout.partition("to go on: ")
+    before, _, after = recover_with_answer(data, f"{leader.cluster}\n").stdout.partition("to go on: ")
     assert "this node has no current copy of: sums 'late'\n" in before
     assert "because the directory has no current copy of them: sums 'late'\n" in after
 
@@ -167,10 +167,10 @@ async def test_a_group_of_which_there_is_no_copy_begins_anew_and_is_named(
 
 
 @pytest.mark.asyncio
-async def test_m4_fencing_tokens_rise_though_a_group_begins_anew(
+async def test_m4_fencing_tokens_grow_though_a_group_starts_empty(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
-    members = await three(raft_cluster, tmp_path)
+    members = await run_three_nodes(raft_cluster, tmp_path)
 
     async def token(node: aioraft.Node[int]) -> int:
         sums = node.groups("sums", Adder, replicas=1)
@@ -206,27 +206,27 @@ def started(number: int, members: dict[int, str], data: pathlib.Path, cluster: s
     return aioraft.Node(id=number, members=members, data_dir=data, state_machine=Adder(), cluster=cluster)
 
 
-def asked(data: pathlib.Path, answer: str, *options: str) -> subprocess.CompletedProcess[str]:
+def recover_with_answer(data: pathlib.Path, answer: str, *options: str) -> subprocess.CompletedProcess[str]:
     """Run `aioraft recover`, and answer its question."""
     arguments = [sys.executable, "-m", "aioraft", "recover", *options, str(data)]
     return subprocess.run(arguments, input=answer, capture_output=True, text=True, timeout=60, check=False)
 
 
 @pytest.mark.asyncio
-async def test_it_says_what_may_be_lost_and_asks(raft_cluster: Any, tmp_path: pathlib.Path) -> None:
-    await three(raft_cluster, tmp_path)
+async def test_recover_warns_of_data_loss_and_asks_for_confirmation(raft_cluster: Any, tmp_path: pathlib.Path) -> None:
+    await run_three_nodes(raft_cluster, tmp_path)
     data = directory(tmp_path, 1)
     (cluster,) = (json.loads(command("inspect", "--json", str(data)).stdout)["node"]["cluster"],)
 
     for answer in ("", "yes\n"):
-        said = asked(data, answer)
+        said = recover_with_answer(data, answer)
         assert said.returncode == Status.REFUSED, said
         assert "nothing was changed" in said.stderr
         assert "may be lost" in said.stdout
-        assert "the nodes 2, 3 are out for good" in said.stdout
+        assert "the nodes 2, 3 are removed for good" in said.stdout
     assert json.loads(command("inspect", "--json", str(data)).stdout)["membership"]["committed"]["voters"] == [1, 2, 3]
     (tmp_path / "copies").mkdir()
-    said = asked(data, f"{cluster}\n", "--copy", str(tmp_path / "copies"))
+    said = recover_with_answer(data, f"{cluster}\n", "--copy", str(tmp_path / "copies"))
     assert (said.returncode, said.stderr) == (Status.OK, "")
     (copy,) = (tmp_path / "copies").iterdir()
     assert str(copy) in said.stdout
@@ -236,7 +236,7 @@ async def test_it_says_what_may_be_lost_and_asks(raft_cluster: Any, tmp_path: pa
     assert "only member" in again.stderr
 
 
-def test_what_is_no_data_directory_is_left_alone(tmp_path: pathlib.Path) -> None:
+def test_recover_refuses_a_path_that_is_not_a_data_directory(tmp_path: pathlib.Path) -> None:
     said = command("recover", "--yes", str(tmp_path))
     assert said.returncode == Status.UNREADABLE
     assert "not a node's data directory" in said.stderr

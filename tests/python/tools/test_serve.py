@@ -1,4 +1,4 @@
-"""`aioraft serve`: three processes are a store that curl, Python programs and operators use."""
+"""`aioraft serve`: three processes form a key-value store for HTTP callers, Python programs and operators."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_what_is_written_at_one_node_is_read_at_every_other(served: list[Served]
     assert "there is no key" in error(third.call("DELETE", "/keys/eu/colour"), 404)
 
 
-def test_an_error_is_text_or_json_as_the_caller_reads_it(served: list[Served]) -> None:
+def test_an_error_is_text_or_json_according_to_the_accept_header(served: list[Served]) -> None:
     call, sentence = served[0].call, "there is no key 'none'"
     assert call("GET", "/keys/none") == (404, f"{sentence}\n")
     assert call("GET", "/keys/none", Accept="application/json") == (404, {"error": sentence})
@@ -77,13 +77,13 @@ def test_compare_and_set(served: list[Served]) -> None:
     first, second, third = served
     assert first.call("PUT", "/keys/cas?absent", "1") == (204, "")
     assert "there is one already" in error(second.call("PUT", "/keys/cas?absent", "2"), 409)
-    assert "its value is another one" in error(third.call("PUT", "/keys/cas?expected=2", "3"), 409)
+    assert "it has a different value" in error(third.call("PUT", "/keys/cas?expected=2", "3"), 409)
     assert third.call("PUT", "/keys/cas?expected=1", "3") == (204, "")
     assert first.call("GET", "/keys/cas") == (200, "3")
     assert "exclude each other" in error(first.call("PUT", "/keys/cas?expected=1&absent", "3"), 400)
 
 
-def test_a_list_and_its_prefix(served: list[Served]) -> None:
+def test_keys_are_listed_by_prefix(served: list[Served]) -> None:
     for key in ("list/a", "list/b", "other/c"):
         served[0].call("PUT", f"/keys/{key}", key.upper())
     assert served[1].call("GET", "/keys?prefix=list/") == (200, {"list/a": "LIST/A", "list/b": "LIST/B"})
@@ -98,7 +98,7 @@ def test_ready_made_objects_by_their_names(served: list[Served]) -> None:
     assert third.call("GET", "/objects/hits/value") == (200, 6)
 
 
-def test_a_key_that_runs_out_goes(served: list[Served]) -> None:
+def test_a_key_expires_after_its_ttl(served: list[Served]) -> None:
     assert served[0].call("PUT", "/keys/short?ttl=0.3", "") == (204, "")
     until = time.monotonic() + DEADLINE_S
     while served[1].call("GET", "/keys/short")[0] != 404:
@@ -121,7 +121,7 @@ def test_a_key_that_runs_out_goes(served: list[Served]) -> None:
         ("DELETE", "/keys/a?prefix=b", 400, "there is no prefix= here"),
     ],
 )
-def test_what_cannot_be_is_said_in_a_sentence(
+def test_an_invalid_request_gets_a_one_line_error(
     served: list[Served], method: str, path: str, status: int, said: str
 ) -> None:
     assert said in error(served[0].call(method, path), status)
@@ -158,26 +158,26 @@ def test_python_programs_use_the_same_keys(served: list[Served]) -> None:
     assert served[2].call("GET", "/keys/painted") == (200, "green")
 
 
-def test_a_page_that_has_its_own_name_lead_here_gets_nothing(served: list[Served]) -> None:
+def test_a_foreign_host_header_is_refused_against_dns_rebinding(served: list[Served]) -> None:
     for path in ("/keys", "/raft/status"):
-        assert "ask for this at 127.0.0.1" in error(served[0].call("GET", path, Host="rebound.example:8001"), 403)
+        assert "send this to 127.0.0.1" in error(served[0].call("GET", path, Host="rebound.example:8001"), 403)
         assert served[0].call("GET", path, Host="localhost:8001")[0] == 200
 
 
-def test_a_token_keeps_others_from_the_keys(tmp_path: pathlib.Path) -> None:
+def test_requests_without_the_token_are_refused(tmp_path: pathlib.Path) -> None:
     with serving(tmp_path, f'{ALONE}token = "open sesame"\n', (1,)) as [served]:
         served.start()
         served.wait_answer()
         assert served.call("GET", "/keys", Authorization="Bearer open sesame") == (200, {})
         for headers in ({}, {"Authorization": "Bearer open"}, {"Authorization": "open sesame"}):
             for path in ("/keys", "/objects/keys/items"):
-                assert "those who know the token" in error(served.call("GET", path, **headers), 401)
+                assert "callers with the token" in error(served.call("GET", path, **headers), 401)
 
 
 # Starting and stopping
 
 
-def test_its_log_names_the_address_at_which_others_reach_it(tmp_path: pathlib.Path) -> None:
+def test_the_log_names_the_public_url(tmp_path: pathlib.Path) -> None:
     with serving(tmp_path, f'{ALONE}url = "https://prices.example"\n', (1,)) as [served]:
         served.start()
         served.wait_answer()
@@ -185,7 +185,7 @@ def test_its_log_names_the_address_at_which_others_reach_it(tmp_path: pathlib.Pa
         assert "keys are at https://prices.example/keys/KEY" in served.log.read_text()
 
 
-def test_it_hands_over_and_ends_and_keeps_what_it_has(tmp_path: pathlib.Path) -> None:
+def test_nodes_end_and_restart_without_losing_keys(tmp_path: pathlib.Path) -> None:
     with three_served(tmp_path) as served:
         served[0].call("PUT", "/keys/kept", "yes")
         leader = served[served[0].call("GET", "/raft/status")[1]["leader"] - 1]
@@ -212,7 +212,7 @@ def test_it_hands_over_and_ends_and_keeps_what_it_has(tmp_path: pathlib.Path) ->
             assert one.call("GET", "/keys/kept") == (200, "yes")
 
 
-def test_one_that_is_removed_ends_for_good(tmp_path: pathlib.Path) -> None:
+def test_a_removed_node_exits_with_the_status_removed(tmp_path: pathlib.Path) -> None:
     with three_served(tmp_path) as served:
         done = command("remove", "3", "--node", ",".join(one.address for one in served[:2]))
         assert done.returncode == 0, done
@@ -223,7 +223,7 @@ def test_one_that_is_removed_ends_for_good(tmp_path: pathlib.Path) -> None:
 @pytest.mark.once_each("how")
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 @pytest.mark.parametrize("by_name", [False, True])
-def test_it_can_be_ended_before_the_others_are_there(
+def test_a_signal_ends_a_node_before_the_cluster_has_formed(
     tmp_path: pathlib.Path, how: signal.Signals, by_name: bool
 ) -> None:
     text, which = ALONE.replace("{ 1", '{ 2 = "127.0.0.1:7402", 1'), ("--id", "1")
@@ -238,7 +238,7 @@ def test_it_can_be_ended_before_the_others_are_there(
         assert served.end(how) == Status.OK
 
 
-def test_systemd_hears_when_it_is_ready_and_when_it_ends(
+def test_systemd_is_notified_of_readiness_and_of_stopping(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with serving(tmp_path, ALONE, (1,)) as [served]:
@@ -269,7 +269,7 @@ def test_milliseconds_are_questioned(tmp_path: pathlib.Path) -> None:
     assert f" WARNING aioraft.serve: {file}: config.election_timeout = 1000 means 1000 seconds: write 1 if" in said
 
 
-def test_what_cannot_start_says_so_and_may_be_tried_again(tmp_path: pathlib.Path) -> None:
+def test_a_failed_start_reports_why_and_exits_with_the_status_stopped(tmp_path: pathlib.Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         for listen, http_listen, more, said in (

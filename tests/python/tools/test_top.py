@@ -37,7 +37,7 @@ COLUMNS, LINES = 80, 24
 # Interpreting the answers
 
 
-def look(
+def node_answer(
     number: int, *, leader: int | None = 1, at: float = NOW, applied: int = 500, term: int = 5, **more: Any
 ) -> NodeAnswer:
     """Return the answer of node `number` of three. The leader has 500 entries."""
@@ -75,7 +75,7 @@ def look(
         groups=None,
         peers=peers,
     )
-    status.update(more)  # type: ignore[typeddict-item]  # what a test changes
+    status.update(more)  # type: ignore[typeddict-item]  # the test's overrides
     return NodeAnswer(at, status, Members(leader=leader, incarnation=0, members=[member(it) for it in (1, 2, 3)]))
 
 
@@ -83,7 +83,7 @@ def member(number: int, *, connected: bool = True, votes: bool = True) -> Member
     return Member(id=number, address=f"n{number}:1", votes=votes, connected=connected, identity=None, metadata={})
 
 
-def watched(number: int, *answers: NodeAnswer, trouble: str | None = None) -> PolledNode:
+def polled_node(number: int, *answers: NodeAnswer, trouble: str | None = None) -> PolledNode:
     return PolledNode(f"n{number}:1", answers, trouble)
 
 
@@ -96,9 +96,16 @@ def shown(cluster: Overview, history: History | None = None, width: int = COLUMN
     return output.getvalue()
 
 
-def test_three_that_are_well() -> None:
-    earlier = look(1, at=NOW - 2, applied=100, commit=100)
-    cluster = overview([watched(1, earlier, look(1)), watched(2, look(2, applied=499)), watched(3, look(3))], NOW)
+def test_three_healthy_nodes() -> None:
+    earlier = node_answer(1, at=NOW - 2, applied=100, commit=100)
+    cluster = overview(
+        [
+            polled_node(1, earlier, node_answer(1)),
+            polled_node(2, node_answer(2, applied=499)),
+            polled_node(3, node_answer(3)),
+        ],
+        NOW,
+    )
     assert (cluster.name, cluster.leader, cluster.term, cluster.voters, cluster.running) == ("shop", 1, 5, 3, 3)
     assert (cluster.commits_per_s, cluster.trouble) == (200, None)
     assert [(row.id, row.role, row.lag, row.health) for row in cluster.rows] == [
@@ -112,13 +119,15 @@ def test_three_that_are_well() -> None:
     assert re.search(r"^ *1 +leader +5 +500 +500 +0 +1\.5 ms +ok *$", text, re.MULTILINE)
 
 
-def test_groups_that_need_somebody_are_counted() -> None:
+def test_leaderless_and_failed_groups_are_counted() -> None:
     def counts(**more: int) -> CountedGroups:
         return CountedGroups(**{"known": 7, "copies": 7, "led": 2, "leaderless": 0, "failed": 0, **more})  # type: ignore[typeddict-item]
 
     def three(*groups: CountedGroups | None) -> str:
         return shown(
-            overview([watched(it, look(it, groups=of)) for it, of in zip((1, 2, 3), groups, strict=True)], NOW)
+            overview(
+                [polled_node(it, node_answer(it, groups=of)) for it, of in zip((1, 2, 3), groups, strict=True)], NOW
+            )
         )
 
     assert "groups" not in three(None, None, None)  # older versions do not count them
@@ -130,8 +139,10 @@ def test_groups_that_need_somebody_are_counted() -> None:
     assert "groups whose state has failed on node 2: 1; see its log" in text
 
 
-def test_a_narrow_terminal_has_what_matters_most() -> None:
-    cluster = overview([watched(1, look(1)), watched(2, look(2)), watched(3, look(3))], NOW)
+def test_a_narrow_terminal_keeps_the_most_important_columns() -> None:
+    cluster = overview(
+        [polled_node(1, node_answer(1)), polled_node(2, node_answer(2)), polled_node(3, node_answer(3))], NOW
+    )
     for width in (60, 40, 20):
         text = shown(cluster, width=width)
         assert max(map(len, text.splitlines())) <= width
@@ -139,64 +150,66 @@ def test_a_narrow_terminal_has_what_matters_most() -> None:
     assert ("fsync" in shown(cluster, width=50), "lag" in shown(cluster, width=40)) == (False, True)
 
 
-def test_a_node_that_is_gone_is_said_with_the_reason() -> None:
-    best = look(1)
+def test_a_node_that_is_gone_is_shown_with_the_reason() -> None:
+    best = node_answer(1)
     best.members["members"][2]["connected"] = False
-    gone = watched(3, look(3, at=NOW - 20), trouble="connecting to n3:1 failed: Connection refused")
-    cluster = overview([watched(1, best), watched(2, look(2)), gone], NOW)
+    gone = polled_node(3, node_answer(3, at=NOW - 20), trouble="connecting to n3:1 failed: Connection refused")
+    cluster = overview([polled_node(1, best), polled_node(2, node_answer(2)), gone], NOW)
     assert (cluster.running, cluster.trouble, cluster.rows[2].health) == (2, None, "gone 20 s")
     assert "node 3: connecting to n3:1 failed: Connection refused" in shown(cluster)
 
 
 def test_a_process_that_is_stopped_is_gone_though_it_is_connected() -> None:
-    stopped = watched(3, look(3, at=NOW - 20))
-    cluster = overview([watched(1, look(1)), watched(2, look(2)), stopped], NOW)
+    stopped = polled_node(3, node_answer(3, at=NOW - 20))
+    cluster = overview([polled_node(1, node_answer(1)), polled_node(2, node_answer(2)), stopped], NOW)
     assert (cluster.running, cluster.rows[2].health) == (2, "gone 20 s")
     assert "node 3: n3:1 does not answer" in shown(cluster)
 
 
-def test_a_lost_quorum_is_said_first() -> None:
-    alone = look(2, leader=None)
+def test_a_lost_quorum_is_shown_first() -> None:
+    alone = node_answer(2, leader=None)
     for it in (0, 2):
         alone.members["members"][it]["connected"] = False
-    gone = [watched(it, look(it, at=NOW - 20), trouble="it is gone") for it in (1, 3)]
-    cluster = overview([gone[0], watched(2, alone), gone[1]], NOW)
-    assert cluster.trouble == "the quorum is lost: 1 of 3 voters runs, and nothing is decided until 2 do"
+    gone = [polled_node(it, node_answer(it, at=NOW - 20), trouble="it is gone") for it in (1, 3)]
+    cluster = overview([gone[0], polled_node(2, alone), gone[1]], NOW)
+    assert cluster.trouble == "the quorum is lost: 1 of 3 voters runs, and nothing is committed until 2 do"
     assert shown(cluster).splitlines()[1] == cluster.trouble
     assert [row.health for row in cluster.rows] == ["gone 20 s", "no leader", "gone 20 s"]
 
 
-def test_while_a_leader_is_elected_that_is_said() -> None:
-    cluster = overview([watched(it, look(it, leader=None)) for it in (1, 2, 3)], NOW)
+def test_an_election_in_progress_is_shown() -> None:
+    cluster = overview([polled_node(it, node_answer(it, leader=None)) for it in (1, 2, 3)], NOW)
     assert cluster.trouble == "there is no leader: one is being elected"
 
 
-def test_who_takes_no_commands_from_here_is_shown_as_the_others_see_it() -> None:
+def test_a_node_that_refuses_commands_is_shown_with_data_from_its_peers() -> None:
     away = PolledNode("n2:1", trouble="node 2 takes commands only from its own machine", refuses_commands=True)
-    cluster = overview([watched(1, look(1)), away, watched(3, look(3))], NOW)
+    cluster = overview([polled_node(1, node_answer(1)), away, polled_node(3, node_answer(3))], NOW)
     row = cluster.rows[1]
     assert (row.role, row.lag, row.term, row.health) == ("voter", 10, None, "connected")
     assert "only from its own machine" in shown(cluster)
 
 
-def test_an_address_where_nobody_has_answered_is_shown_as_such() -> None:
+def test_an_address_that_has_never_answered_has_its_own_row() -> None:
     nobody = PolledNode("elsewhere:1", trouble="connecting to elsewhere:1 failed")
-    cluster = overview([watched(1, look(1)), nobody], NOW)
+    cluster = overview([polled_node(1, node_answer(1)), nobody], NOW)
     assert (cluster.rows[-1].id, cluster.rows[-1].health) == (None, "no answer")
     assert "elsewhere:1: connecting" in shown(cluster)
 
 
-def test_who_has_led_is_remembered() -> None:
+def test_the_history_lists_past_leaders() -> None:
     history = History()
     for leader, term in ((1, 5), (1, 5), (None, 5), (2, 6)):
-        history.add(overview([watched(2, look(2, leader=leader, term=term))], NOW))
+        history.add(overview([polled_node(2, node_answer(2, leader=leader, term=term))], NOW))
     assert [leader[:2] for leader in history.leaders] == [(1, 5), (2, 6)]
-    text = shown(overview([watched(2, look(2, leader=2, term=6))], NOW), history)
+    text = shown(overview([polled_node(2, node_answer(2, leader=2, term=6))], NOW), history)
     assert re.search(r"leaders: node 2 from [\d:]+, node 1 from [\d:]+", text)
 
 
-def test_a_node_cannot_command_the_terminal() -> None:
-    cluster = overview([watched(1, look(1, cluster="\x1b[2J", leader=None, trouble="\x1b]0;a\x07[red]b"))], NOW)
+def test_escape_sequences_from_a_node_do_not_reach_the_terminal() -> None:
+    cluster = overview(
+        [polled_node(1, node_answer(1, cluster="\x1b[2J", leader=None, trouble="\x1b]0;a\x07[red]b"))], NOW
+    )
     assert "\x1b" not in shown(cluster)
     assert "[red]b" in shown(cluster)
 
@@ -260,7 +273,7 @@ def terminal(*arguments: str) -> Iterator[Terminal]:
     ],
     ids=["q", "ctrl-c", "sigterm"],
 )
-def test_it_is_live_until_it_is_ended_and_leaves_the_terminal_as_it_was(
+def test_top_refreshes_until_it_is_ended_and_restores_the_terminal(
     served: list[Served], end: Callable[[Terminal], None], status: int
 ) -> None:
     with terminal("--node", served[0].address) as it:
@@ -273,7 +286,7 @@ def test_it_is_live_until_it_is_ended_and_leaves_the_terminal_as_it_was(
         assert termios.tcgetattr(it.slave) == it.before
 
 
-def test_it_ends_with_its_terminal(served: list[Served]) -> None:
+def test_top_ends_with_its_terminal(served: list[Served]) -> None:
     with terminal("--node", served[0].address) as it:
         it.until(r"3 of 3 voters run")
         os.close(it.master)
@@ -281,7 +294,7 @@ def test_it_ends_with_its_terminal(served: list[Served]) -> None:
         assert it.process.wait(DEADLINE_S) == -signal.SIGHUP
 
 
-def test_it_shows_that_a_node_is_killed_and_that_the_quorum_is_lost(served: list[Served]) -> None:
+def test_top_shows_a_killed_node_and_a_lost_quorum(served: list[Served]) -> None:
     first, second, third = served
     with terminal("--node", first.address) as it:
         it.until(r"3 of 3 voters run")
@@ -298,14 +311,14 @@ def test_it_shows_that_a_node_is_killed_and_that_the_quorum_is_lost(served: list
         it.until(r"3 of 3 voters run")
 
 
-def test_without_a_terminal_it_is_said_once(served: list[Served]) -> None:
+def test_without_a_terminal_top_prints_once(served: list[Served]) -> None:
     done = command("top", "--node", served[0].address)
     assert (done.returncode, done.stderr) == (Status.OK, "")
     assert "\x1b" not in done.stdout
     assert len(re.findall(r"^ *[123] .* ok *$", done.stdout, re.MULTILINE)) == 3
 
 
-def test_where_nobody_answers_that_is_a_sentence(tmp_path: pathlib.Path) -> None:
+def test_an_unreachable_cluster_is_reported_in_one_line(tmp_path: pathlib.Path) -> None:
     done = command("top", "--node", "127.0.0.1:1")
     assert (done.returncode, done.stdout) == (Status.UNREACHABLE, "")
     assert re.fullmatch(r"aioraft top: .*127\.0\.0\.1:1.*refused.*\n", done.stderr)

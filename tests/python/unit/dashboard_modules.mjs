@@ -1,4 +1,5 @@
-// The dashboard's modules without a browser: what the page says of the states that nodes send. `test_dashboard_modules.py` runs this.
+// The dashboard's modules without a browser: what the page shows for the states that nodes send.
+// `test_dashboard_modules.py` runs this file.
 
 import assert from "node:assert/strict";
 import { beforeEach, mock, test } from "node:test";
@@ -59,7 +60,7 @@ function say(source, status, { leaderships = [], now = now_s(), samples = [] } =
   source.onmessage({ data: JSON.stringify(state) });
 }
 
-// Opens a page whose own node sends the first status, and the others theirs.
+// Opens a page. Its own node sends the status `first`, and the other nodes send `others`.
 function open(first, ...others) {
   const streams = new Streams("/raft/", () => {});
   say(sources[0], first);
@@ -67,7 +68,7 @@ function open(first, ...others) {
   return streams;
 }
 
-// Loses the connection of the page's own stream, and returns the next one.
+// Breaks the event stream from the page's own node, and returns the stream that replaces it.
 function reconnect() {
   sources[0].onerror();
   mock.timers.tick(1000);
@@ -119,7 +120,7 @@ test("a node's state is old while its new process has not started it", () => {
 });
 
 test("a voter that the leader does not reach does not count, even if this page reaches it", () => {
-  for (const alone of [{ role: "pre-candidate", leader: null }, {}]) { // it notices this only after a while
+  for (const alone of [{ role: "pre-candidate", leader: null }, {}]) { // node 3 notices the loss only after a while
     const { verdict } = view(open(node(1, { down: [3] }), node(2, { down: [3] }), node(3, { ...alone, down: [1, 2] })));
     assert.equal(verdict.headline, "2 of 3 voters: one more failure stops writes");
     assert.match(verdict.detail, /Failures tolerated: 0\. Node 3 (knows of no leader|cannot be reached)\.$/);
@@ -148,7 +149,7 @@ test("a removed member whose process still runs causes no warning", () => {
   }
 });
 
-test("the time of a leader ends when the last node loses it", () => {
+test("a leadership ends when the last node loses it", () => {
   const began = now_s() - 7200;
   const streams = open(node(1, { role: "follower", leader: null }), node(2, { leader: null }));
   const tell = (id, lost) => {
@@ -162,7 +163,7 @@ test("the time of a leader ends when the last node loses it", () => {
   assert.equal(view(streams).leaderships[0].until, began + 3600);
 });
 
-test("the time of a leader ends with the last state that any node sent", () => {
+test("a leadership ends with the last state that any node sent", () => {
   const streams = open(node(1));
   say(sources[0], node(1), { leaderships: [{ at: now_s() - 60, term: 1, leader: 1 }] });
   const last = now_s();

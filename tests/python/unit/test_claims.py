@@ -106,7 +106,7 @@ async def held(core: TableCore, *, session_ttl: float = math.inf) -> tuple[Claim
     return claims, await acquiring
 
 
-def live(claims: Claims, clock: Clock, seconds: float) -> None:
+def advance(claims: Claims, clock: Clock, seconds: float) -> None:
     """Advance the clock by `seconds`, with regular checks, as on an event loop that is not delayed."""
     until = clock.now + seconds
     while clock.now < until:
@@ -130,7 +130,7 @@ async def test_a_lease_counts_from_before_it_was_asked_for(clock: Clock) -> None
     await claim.release()
 
 
-async def test_a_body_does_not_begin_when_its_lease_is_almost_over(clock: Clock) -> None:
+async def test_a_lease_granted_almost_expired_is_renewed_before_acquire_returns(clock: Clock) -> None:
     core = TableCore()
     claims = Claims(core.as_core(), core.as_table(), None)
     acquiring = acquire(claims)
@@ -180,12 +180,12 @@ async def test_a_clients_lease_is_no_longer_than_its_session(clock: Clock) -> No
     claims.drop(claim)
 
 
-async def test_it_is_renewed_after_a_third_and_lives_on_from_there(clock: Clock) -> None:
+async def test_a_lease_is_renewed_after_a_third_of_its_ttl_and_counts_from_that_request(clock: Clock) -> None:
     core = TableCore()
     claims, claim = await held(core)
-    live(claims, clock, 3.3)
+    advance(claims, clock, 3.3)
     assert core.asked == []
-    live(claims, clock, 0.1)
+    advance(claims, clock, 0.1)
     claims._check()  # only one renewal is in flight at a time
     assert [verb for verb, _ in core.asked] == ["renew"]
     clock.now += 5
@@ -201,26 +201,26 @@ async def test_it_is_renewed_after_a_third_and_lives_on_from_there(clock: Clock)
 async def test_a_loop_that_is_late_at_times_renews_sooner(clock: Clock) -> None:
     core = TableCore()
     claims, claim = await held(core)
-    live(claims, clock, 3)
+    advance(claims, clock, 3)
     assert core.asked == []
     clock.now += 3  # the process did not run during this time
     claims._check()
     core.answer("renew")
     await settle()
-    live(claims, clock, 1)
+    advance(claims, clock, 1)
     core.answer("renew")
     await settle()
-    clock.now += 8.5  # and again
+    clock.now += 8.5  # the process is paused again
     assert not claim.is_lost
     claims.drop(claim)
 
 
-async def test_a_renewal_without_an_answer_is_followed_by_others_ever_more_slowly(clock: Clock) -> None:
+async def test_unanswered_renewals_are_retried_with_backoff(clock: Clock) -> None:
     core = TableCore()
     claims = Claims(core.as_core(), core.as_table(), None)
     acquiring = acquire(claims)
     await settle()
-    core.answer("acquire", 0)  # the claim is queued, however long its lease is
+    core.answer("acquire", 0)  # token 0: the claim is queued, and not granted
     await settle()
     began = clock.now
     sent: list[int] = []
@@ -234,7 +234,7 @@ async def test_a_renewal_without_an_answer_is_followed_by_others_ever_more_slowl
     await settle()
 
 
-async def test_a_renewal_that_is_told_too_late_brings_nothing_back(clock: Clock) -> None:
+async def test_a_late_answer_to_a_renewal_does_not_revive_the_claim(clock: Clock) -> None:
     core = TableCore()
     claims, claim = await held(core)
     lost = asyncio.Event()
@@ -250,7 +250,7 @@ async def test_a_renewal_that_is_told_too_late_brings_nothing_back(clock: Clock)
 
 
 async def watched(core: TableCore, clock: Clock) -> tuple[Claims, Claim]:
-    """Return a claim that is held for so long that the node has asked to be notified of its loss."""
+    """Return a claim that has been held long enough for the node to call `wait_lost` for it."""
     claims, claim = await held(core)
     clock.now += 4
     claims._check()
@@ -263,7 +263,7 @@ async def watched(core: TableCore, clock: Clock) -> tuple[Claims, Claim]:
     return claims, claim
 
 
-async def test_what_the_cluster_has_taken_away_is_lost_whatever_the_clock_says(clock: Clock) -> None:
+async def test_a_revoked_claim_is_lost_regardless_of_the_local_clock(clock: Clock) -> None:
     core = TableCore()
     claims, claim = await watched(core, clock)
     lost = asyncio.Event()
@@ -276,7 +276,7 @@ async def test_what_the_cluster_has_taken_away_is_lost_whatever_the_clock_says(c
     claims.drop(claim)
 
 
-async def test_who_lets_go_does_not_wait_for_the_loss(clock: Clock) -> None:
+async def test_dropping_a_claim_cancels_wait_lost(clock: Clock) -> None:
     core = TableCore()
     claims, claim = await watched(core, clock)
     [(_, watching)] = core.asked
@@ -325,7 +325,7 @@ async def test_a_claim_is_released_only_when_the_cluster_knows_it(clock: Clock) 
 async def test_a_lost_answer_is_no_refusal_and_is_asked_for_again(clock: Clock) -> None:
     core = TableCore()
     claims = Claims(core.as_core(), core.as_table(), None)
-    acquiring = asyncio.create_task(claims.acquire("the lock 'one'", "one", 1, TTL_S, 0))  # now or not at all
+    acquiring = asyncio.create_task(claims.acquire("the lock 'one'", "one", 1, TTL_S, 0))  # without waiting
     for _ in range(2):
         await settle()
         core.answer("acquire", aioraft.AppliedWithoutResultError("through another node", 7))
@@ -340,7 +340,7 @@ async def test_a_lost_answer_is_no_refusal_and_is_asked_for_again(clock: Clock) 
     await releasing
 
 
-async def test_a_claim_whose_fate_is_unknown_is_released(clock: Clock) -> None:
+async def test_a_claim_whose_outcome_is_unknown_is_released(clock: Clock) -> None:
     core = TableCore()
     claims = Claims(core.as_core(), core.as_table(), None)
     acquiring = acquire(claims)
@@ -374,7 +374,7 @@ async def test_a_grant_that_later_renewals_have_overtaken_is_asked_for_again(clo
         claims.drop(claim)
 
 
-class ManyCore(TableCore):
+class CountingCore(TableCore):
     """Counts requests, and answers each in the loop's next iteration, except those that wait for a loss."""
 
     def __init__(self) -> None:
@@ -404,7 +404,7 @@ def _answer(future: asyncio.Future[Any], value: int) -> None:
         future.set_result(value)
 
 
-class Turns:
+class IterationTimer:
     """Measures the length of the event loop's iterations, with the garbage collector off."""
 
     def __init__(self) -> None:
@@ -420,7 +420,7 @@ class Turns:
         # Allow two slow iterations on a busy machine. Handling all locks at once would take ten times as long.
         assert sorted(self._lengths)[-3] < 0.01
 
-    def __enter__(self) -> Turns:
+    def __enter__(self) -> IterationTimer:
         gc.collect()
         gc.disable()
         return self
@@ -429,61 +429,59 @@ class Turns:
         gc.enable()
 
 
-async def test_the_work_for_fifty_thousand_locks_is_done_in_small_pieces(
-    clock: Clock, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_fifty_thousand_locks_do_not_block_the_event_loop(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_holders._log, "disabled", True)  # logging is not measured
-    core = ManyCore()
+    core = CountingCore()
     claims = Claims(core.as_core(), core.as_table(), None)
     many = 50_000
     held: list[Claim] = []
     lost: list[Claim] = []
-    with Turns() as turns:
-        while len(held) < many:  # as quickly as answers come, a slice at a time
+    with IterationTimer() as iterations:
+        while len(held) < many:  # acquire the locks in batches of 100
             held += await asyncio.gather(*(acquire(claims) for _ in range(100)))
         for claim in held:
             claim.on_lost = functools.partial(lost.append, claim)
         for _ in range(3):
             clock.now += 4
             claims._check()
-            await turns.until(lambda: claims._renewing is None)
+            await iterations.until(lambda: claims._renewing is None)
             assert not held[0].is_lost
         claims._check()
-        await turns.until(lambda: core.counts["wait_lost"] == many)
+        await iterations.until(lambda: core.counts["wait_lost"] == many)
         assert core.counts["renew"] == 3
         core.is_cut_off = True
         clock.now += TTL_S
         assert held[0].is_lost
         assert held[-1].is_lost
         claims._check()
-        await turns.until(lambda: len(lost) == many)
+        await iterations.until(lambda: len(lost) == many)
         assert claims.metrics().held == many
         assert claims.metrics().lost == many
-    turns.check()
+    iterations.check()
 
 
-async def test_those_who_wait_for_a_renewal_are_woken_in_small_pieces(clock: Clock) -> None:
-    core = ManyCore()
+async def test_claims_that_wait_for_a_renewal_are_woken_in_small_batches(clock: Clock) -> None:
+    core = CountingCore()
     claims = Claims(core.as_core(), core.as_table(), None)
     core.is_cut_off = True
     acquiring = [acquire(claims) for _ in range(5000)]
     await settle()
     clock.now += 12
-    with Turns() as turns:
+    with IterationTimer() as iterations:
         asked, core.asked = core.asked, []
         for index, (_, future) in enumerate(asked, 1):
             _answer(future, 7)
             if index % 100 == 0:  # answers come in slices
-                await turns.until(lambda count=index: len(claims._awaiting_renewal) == count)  # type: ignore[misc]
+                await iterations.until(lambda count=index: len(claims._awaiting_renewal) == count)  # type: ignore[misc]
         core.heal()
-        await turns.until(lambda: claims.metrics().held == len(acquiring))
-    turns.check()
+        await iterations.until(lambda: claims.metrics().held == len(acquiring))
+    iterations.check()
     for claim in await asyncio.gather(*acquiring):
         claims.drop(claim)
 
 
-async def test_who_has_waited_through_an_outage_shares_one_renewal(clock: Clock) -> None:
-    core = ManyCore()
+async def test_claims_that_waited_through_an_outage_share_one_renewal(clock: Clock) -> None:
+    core = CountingCore()
     claims = Claims(core.as_core(), core.as_table(), None)
     core.is_cut_off = True
     acquiring = [acquire(claims) for _ in range(1000)]
@@ -497,7 +495,7 @@ async def test_who_has_waited_through_an_outage_shares_one_renewal(clock: Clock)
         claims.drop(claim)
 
 
-async def test_a_node_that_stops_has_lost_everything_at_once(clock: Clock) -> None:
+async def test_a_node_that_stops_loses_its_claims_at_once(clock: Clock) -> None:
     core = TableCore()
     _, claim = await held(core)
     lost = asyncio.Event()
@@ -507,7 +505,7 @@ async def test_a_node_that_stops_has_lost_everything_at_once(clock: Clock) -> No
     assert claim.is_lost
 
 
-async def test_a_tick_that_is_told_too_late_is_left_to_the_next_one(clock: Clock) -> None:
+async def test_a_tick_whose_answer_arrives_after_its_lease_is_claimed_again(clock: Clock) -> None:
     core = TableCore()
     timer = Timer(Claims(core.as_core(), core.as_table(), None), "beat", Interval(1), missed="run", ttl=TTL_S)
     ticking = asyncio.ensure_future(anext(timer))

@@ -26,13 +26,13 @@ class Machine:
         self.slept = 3 * SECOND
         self.interruptions: list[int] = []
 
-    def live(self, seconds: float, *, gain: float = 0.0) -> None:
+    def advance(self, seconds: float, *, gain: float = 0.0) -> None:
         self.awake += round(seconds * SECOND)
         self.slewed += round(seconds * (1 + gain) * SECOND)
 
     def read(self, clock: int) -> int:
         if self.interruptions:
-            self.live(self.interruptions.pop() / SECOND)
+            self.advance(self.interruptions.pop() / SECOND)
         elapsed = {
             time.CLOCK_MONOTONIC_RAW: self.awake,
             time.CLOCK_MONOTONIC: self.slewed,
@@ -51,20 +51,20 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
     return machine
 
 
-def test_macos_has_one_clock_for_all_of_it(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_macos_needs_only_the_raw_monotonic_clock(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "platform", "darwin")
     monkeypatch.delattr(time, "CLOCK_BOOTTIME")
     assert _clock.steady_ns() == machine.awake
 
 
 @pytest.mark.parametrize("gain", [1 / 12, -1 / 12])
-def test_a_slewed_clock_does_not_count(machine: Machine, gain: float) -> None:
+def test_slewing_does_not_affect_the_lease_clock(machine: Machine, gain: float) -> None:
     began = _clock.steady_ns()
-    machine.live(10, gain=gain)
+    machine.advance(10, gain=gain)
     assert _clock.steady_ns() - began == 10 * SECOND
 
 
-def test_a_sleep_counts(machine: Machine) -> None:
+def test_the_lease_clock_includes_system_sleep(machine: Machine) -> None:
     began = _clock.steady()
     machine.slept += 60 * SECOND
     assert _clock.steady() - began == 60

@@ -1,4 +1,4 @@
-"""aioraft.Config: every field is checked, with an error that names it, its value, and what would be right."""
+"""aioraft.Config: every field is checked, and an error names the field, its value and the valid values."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_counts_are_checked(field: str, value: Any) -> None:
         aioraft.Config(**{field: value})
 
 
-def test_only_deadlines_and_what_may_never_come_may_be_none() -> None:
+def test_call_timeouts_and_snapshot_thresholds_may_be_none_but_not_close_timeout() -> None:
     aioraft.Config(propose_timeout=None, read_timeout=None)
     aioraft.Config(snapshot_entries=None, snapshot_bytes=None)
     with pytest.raises(aioraft.ConfigError, match=r"snapshot_bytes = 1: .* or None"):
@@ -51,7 +51,7 @@ def test_only_deadlines_and_what_may_never_come_may_be_none() -> None:
         aioraft.Config(close_timeout=None)  # type: ignore[arg-type]
 
 
-def test_insecure_is_a_decision() -> None:
+def test_insecure_must_be_a_bool() -> None:
     with pytest.raises(aioraft.ConfigError, match="insecure = 1"):
         aioraft.Config(insecure=1)  # type: ignore[arg-type]
 
@@ -61,7 +61,7 @@ def test_releasing_locks_on_exit_is_on_or_off() -> None:
         aioraft.Config(release_locks_on_exit="no")  # type: ignore[arg-type]
 
 
-def test_where_operators_may_come_from_is_one_of_two() -> None:
+def test_admin_from_is_localhost_or_anywhere() -> None:
     assert aioraft.Config().admin_from == "localhost"
     assert aioraft.Config(admin_from="anywhere").admin_from == "anywhere"
     for value in ("loopback", "", None, True):
@@ -82,14 +82,14 @@ def test_where_operators_may_come_from_is_one_of_two() -> None:
         ("key_lifetime", 3_600_000, "3600"),
     ],
 )
-def test_milliseconds_are_questioned(field: str, value: float, seconds: str) -> None:
+def test_a_value_that_looks_like_milliseconds_causes_a_warning(field: str, value: float, seconds: str) -> None:
     asked = rf"^Config\.{field} = {value} means {value} seconds: write {seconds} if milliseconds were meant$"
     with pytest.warns(UserWarning, match=asked) as found:
         assert getattr(aioraft.Config(**{field: value}), field) == value  # type: ignore[arg-type]
     assert found[0].filename == __file__
 
 
-def test_a_home_directory_that_no_shell_has_filled_in_is_questioned(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unexpanded_tilde_causes_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/home/me")
     asked = r"~/\S+' begins with a folder called '~': write /home/me/"
     with pytest.warns(UserWarning, match=rf"^data_dir = '{asked}data if") as warned:
@@ -97,11 +97,11 @@ def test_a_home_directory_that_no_shell_has_filled_in_is_questioned(monkeypatch:
     assert warned[0].filename == __file__
     with pytest.warns(UserWarning, match=rf"^TLS\.ca = '{asked}ca\.pem if"):
         aioraft.TLS(ca="~/ca.pem")
-    with pytest.warns(UserWarning, match=rf"^the address behind 'unix:' = '{asked}a\.sock if"):
+    with pytest.warns(UserWarning, match=rf"^the address after 'unix:' = '{asked}a\.sock if"):
         aioraft.connect("unix:~/a.sock")
 
 
-def test_a_heartbeat_in_milliseconds_is_questioned_before_it_is_refused() -> None:
+def test_a_heartbeat_in_milliseconds_causes_a_warning_and_is_refused() -> None:
     with (
         pytest.warns(UserWarning, match=r"write 0\.05 if"),
         pytest.raises(aioraft.ConfigError, match="150 seconds, or"),
@@ -109,7 +109,7 @@ def test_a_heartbeat_in_milliseconds_is_questioned_before_it_is_refused() -> Non
         aioraft.Config(heartbeat_interval=50)
 
 
-def test_long_times_that_are_meant_are_not_questioned() -> None:
+def test_plausible_long_times_cause_no_warning() -> None:
     for timeout in (60, 300, 600, 1800, 3600, 7200, 86_400, 1e9):
         aioraft.Config(propose_timeout=timeout, membership_timeout=timeout)
     aioraft.Config(close_timeout=3600, key_lifetime=30 * 86_400, election_timeout=60, heartbeat_interval=20)
@@ -121,7 +121,7 @@ def test_an_election_takes_several_lost_heartbeats() -> None:
 
 
 @pytest.mark.parametrize("limit", ["max_pending_bytes", "max_uncommitted_bytes"])
-def test_the_longest_command_fits(limit: str) -> None:
+def test_byte_limits_must_allow_the_longest_command(limit: str) -> None:
     with pytest.raises(aioraft.ConfigError, match=rf"Config\.{limit} = 4096 .* at least 8388608"):
         aioraft.Config(**{limit: 4096})  # type: ignore[arg-type]
 

@@ -78,7 +78,7 @@ async def test_a_refused_call_proposes_nothing() -> None:
 
 
 @on_every_loop
-async def test_what_is_read_agrees_with_what_was_applied() -> None:
+async def test_reads_and_status_agree_with_the_applied_entries() -> None:
     machine = Scripted()
     core = await started(machine)
     later = core.wait_applied(6)
@@ -104,7 +104,7 @@ async def test_what_is_read_agrees_with_what_was_applied() -> None:
     await core.close(0)
 
 
-def assert_forgotten(wait: Callable[[], asyncio.Future[None]]) -> None:
+def assert_cancelled_waits_are_freed(wait: Callable[[], asyncio.Future[None]]) -> None:
     given_up: weakref.WeakSet[asyncio.Future[None]] = weakref.WeakSet()
     for _ in range(1000):
         waiting = wait()
@@ -116,19 +116,19 @@ def assert_forgotten(wait: Callable[[], asyncio.Future[None]]) -> None:
 
 
 @on_every_loop
-async def test_who_gives_up_waiting_for_a_leader_is_forgotten() -> None:
+async def test_cancelled_waits_for_a_leader_are_freed() -> None:
     core = await started()
     waits = core.wait_leadership(core.leadership[0])
-    assert_forgotten(lambda: core.wait_leadership(core.leadership[0]))
+    assert_cancelled_waits_are_freed(lambda: core.wait_leadership(core.leadership[0]))
     await core.close(0)
     await waits
 
 
 @on_every_loop
-async def test_who_gives_up_waiting_for_an_entry_is_forgotten() -> None:
+async def test_cancelled_waits_for_an_entry_are_freed() -> None:
     core = await started()
     waits = core.wait_applied(core.applied)
-    assert_forgotten(lambda: core.wait_applied(core.applied))
+    assert_cancelled_waits_are_freed(lambda: core.wait_applied(core.applied))
     await core.propose(b"1", None)
     await waits
     await core.close(0)
@@ -237,7 +237,7 @@ async def test_other_tasks_run_while_a_backlog_is_applied() -> None:
     await core.close(0)
 
 
-# Where it may be used
+# Which threads and loops may use a core, and when
 
 
 def every_use(core: Core) -> dict[str, Callable[[], Any]]:
@@ -281,7 +281,7 @@ async def test_another_thread_is_refused() -> None:
 
 @pytest.mark.parametrize("kind", LOOPS)
 @pytest.mark.parametrize("other_kind", ["asyncio", "uvloop"])
-def test_another_loop_is_refused(kind: str, other_kind: str) -> None:
+def test_calls_from_another_event_loop_are_refused(kind: str, other_kind: str) -> None:
     with asyncio.Runner(loop_factory=LOOPS[kind]) as runner:
         core = runner.run(started())
 
@@ -294,11 +294,11 @@ def test_another_loop_is_refused(kind: str, other_kind: str) -> None:
         run_on(other_kind, elsewhere())
         between = core.propose(b"between two runs of its loop", DEADLINE)
 
-        async def at_home() -> None:
+        async def on_own_loop() -> None:
             assert await between == b"between two runs of its loop"
             await core.close(0)
 
-        runner.run(at_home())
+        runner.run(on_own_loop())
 
 
 @on_every_loop
@@ -347,7 +347,7 @@ async def test_an_address_that_is_taken_fails_the_start() -> None:
 
 
 @on_every_loop
-async def test_room_is_given_in_the_order_of_asking() -> None:
+async def test_wait_room_wakes_its_callers_in_order() -> None:
     core = await started(config=aioraft.Config(max_pending_proposals=2))
     assert not core.full
     assert core.wait_room().done()
@@ -381,7 +381,7 @@ async def test_room_is_counted_in_bytes_too() -> None:
 
 
 @on_every_loop
-async def test_those_who_wait_for_room_never_exceed_it() -> None:
+async def test_callers_of_wait_room_never_exceed_max_pending_proposals() -> None:
     core = await started(config=aioraft.Config(max_pending_proposals=5))
     most = 0
 
@@ -401,7 +401,7 @@ async def test_those_who_wait_for_room_never_exceed_it() -> None:
 
 
 @on_every_loop
-async def test_more_than_may_wait_for_apply_goes_through_all_the_same() -> None:
+async def test_proposals_beyond_max_unapplied_bytes_are_still_applied() -> None:
     core = await started(config=aioraft.Config(max_unapplied_bytes=2048, entry_cache_bytes=0))
     calls = [core.propose(bytes(100), None) for _ in range(2000)]
     huge = core.propose(bytes(1 << 20), None)  # larger than `max_unapplied_bytes` by itself
@@ -415,7 +415,7 @@ async def test_more_than_may_wait_for_apply_goes_through_all_the_same() -> None:
 
 
 @on_every_loop
-async def test_a_reader_cancelled_at_every_step_loses_nothing() -> None:
+async def test_a_commits_reader_cancelled_at_any_step_loses_no_entry() -> None:
     core = await started()
 
     async def write() -> None:
@@ -447,7 +447,7 @@ async def test_a_reader_cancelled_at_every_step_loses_nothing() -> None:
 
 
 @on_every_loop
-async def test_a_reader_that_stopped_holds_nothing_back_and_goes_on_where_it_can() -> None:
+async def test_a_stalled_reader_blocks_no_proposal_and_can_restart_after_compacted() -> None:
     core = await started(config=aioraft.Config(entry_cache_bytes=1000))
     commits = aioraft.Commits(core, 0)
     await core.propose(b"first", None)
@@ -522,7 +522,7 @@ async def test_levels_of_logging_are_kept() -> None:
 
 
 @on_every_loop
-async def test_an_exception_that_nobody_waits_for_is_logged() -> None:
+async def test_an_exception_in_apply_is_logged_if_its_caller_was_cancelled() -> None:
     def script(entry: aioraft.Entry) -> None:
         raise ValueError(entry.data)
 
@@ -568,11 +568,11 @@ async def test_a_handler_may_call_back() -> None:
 
 
 class Token:
-    """Something to be referred to weakly."""
+    """An object that supports weak references."""
 
 
 @on_every_loop
-async def test_results_and_causes_are_let_go() -> None:
+async def test_results_and_exceptions_are_freed() -> None:
     tokens: list[weakref.ref[Token]] = []
 
     def script(entry: aioraft.Entry) -> Token:
@@ -664,17 +664,17 @@ def test_a_core_with_calls_in_flight_is_collected_with_its_loop(kind: str) -> No
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 @on_every_loop
 async def test_closing_gives_back_threads_and_descriptors() -> None:
-    async def live() -> None:
+    async def start_and_close() -> None:
         core = await started()
         assert any(name.startswith("aioraft-echo") for name in driver_threads())
         await core.propose(b"x", None)
         await core.close(0)
         wait_without_threads()  # the threads end without the loop's help
 
-    await live()
+    await start_and_close()
     gc.collect()
     before = len(os.listdir("/proc/self/fd"))
     for _ in range(20):
-        await live()
+        await start_and_close()
     gc.collect()
     assert len(os.listdir("/proc/self/fd")) <= before

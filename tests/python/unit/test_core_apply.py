@@ -90,7 +90,7 @@ def raises(error: BaseException) -> Callable[[aioraft.Entry], bytes]:
 
 @pytest.mark.parametrize("error", RESULTS, ids=name)
 @on_every_loop
-async def test_an_exception_is_a_result(error: BaseException) -> None:
+async def test_an_exception_in_apply_raises_apply_error_and_the_node_continues(error: BaseException) -> None:
     machine = Scripted(raises(error))
     core = await started(machine)
     raised = await outcome(core.propose(b"raise", None))
@@ -109,7 +109,7 @@ async def test_an_exception_is_a_result(error: BaseException) -> None:
 
 @pytest.mark.parametrize("error", FATAL, ids=name)
 @on_every_loop
-async def test_what_differs_between_replicas_stops_the_node(error: BaseException) -> None:
+async def test_an_exception_that_may_differ_between_replicas_stops_the_node(error: BaseException) -> None:
     machine = Scripted(raises(error))
     core = await started(machine)
     assert await core.propose(b"before", None) == b"before"
@@ -150,7 +150,7 @@ async def test_recursion_without_end_stops_the_node() -> None:
 
 
 @on_every_loop
-async def test_a_group_is_looked_into_at_any_depth() -> None:
+async def test_an_exception_group_is_inspected_at_any_depth() -> None:
     errors = [nested(error, 20_000) for error in (ValueError("no"), OSError("disk"))]
 
     def script(entry: aioraft.Entry) -> None:
@@ -169,7 +169,7 @@ async def test_a_group_is_looked_into_at_any_depth() -> None:
 
 @pytest.mark.parametrize("kind", LOOPS)
 @pytest.mark.parametrize("error", [KeyboardInterrupt("Ctrl-C"), SystemExit(7)], ids=name)
-def test_what_ends_the_program_is_passed_on(error: BaseException, kind: str) -> None:
+def test_keyboard_interrupt_and_system_exit_propagate(error: BaseException, kind: str) -> None:
     cores: list[Core] = []
     calls: list[asyncio.Future[Any]] = []
 
@@ -196,7 +196,7 @@ def test_what_ends_the_program_is_passed_on(error: BaseException, kind: str) -> 
 
 
 @on_every_loop
-async def test_calls_from_inside_are_refused() -> None:
+async def test_calls_from_inside_apply_are_refused() -> None:
     refused: dict[str, BaseException] = {}
 
     def script(entry: aioraft.Entry) -> Any:
@@ -213,12 +213,12 @@ async def test_calls_from_inside_are_refused() -> None:
     raised = await outcome(core.propose(b"let out", None))
     assert isinstance(raised, aioraft.ApplyError)
     assert isinstance(raised.__cause__, aioraft.ReentrantCallError)
-    await core.propose(b"x", None)  # from a task it works as before
+    await core.propose(b"x", None)  # outside of `apply`, a proposal still works
     await core.close(0)
 
 
 @on_every_loop
-async def test_closing_from_inside() -> None:
+async def test_apply_may_close_the_node() -> None:
     closing: list[asyncio.Future[None]] = []
 
     def script(entry: aioraft.Entry) -> bytes:
@@ -307,7 +307,7 @@ AWAITABLES: dict[str, Callable[[], object]] = {
 
 @pytest.mark.parametrize("kind", AWAITABLES)
 @on_every_loop
-async def test_an_awaitable_is_no_result(kind: str) -> None:
+async def test_an_awaitable_returned_by_apply_raises_apply_error(kind: str) -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("error")  # such as "never awaited", which would come as an unraisable exception
         core = await started(Scripted(lambda entry: AWAITABLES[kind]() if entry.data == b"a" else entry.data))
@@ -315,7 +315,7 @@ async def test_an_awaitable_is_no_result(kind: str) -> None:
         assert isinstance(raised, aioraft.ApplyError)
         assert isinstance(raised.__cause__, TypeError)
         assert f"awaitable ({kind})" in str(raised.__cause__)
-        assert "make it plain" in str(raised.__cause__)
+        assert "use a plain def" in str(raised.__cause__)
         assert await core.propose(b"b", None) == b"b"
         await core.close(0)
 
@@ -392,7 +392,7 @@ def raise_value_error(_: Sequence[aioraft.Entry]) -> Any:
     ],
 )
 @on_every_loop
-async def test_a_batch_of_which_it_is_unknown_what_counts_stops_the_node(
+async def test_a_batch_whose_effect_is_unknown_stops_the_node(
     answer: Callable[[Sequence[aioraft.Entry]], Any], said: str, cause: type[BaseException] | None
 ) -> None:
     core = await started(ScriptedBatch(answer))

@@ -80,7 +80,7 @@ CALLS = [
 @pytest.mark.parametrize("name", CALLS)
 @pytest.mark.parametrize("interrupt", INTERRUPTIONS, ids=lambda interrupt: interrupt.__name__)
 @on_every_loop
-async def test_an_interrupted_await_raises_what_it_raises_elsewhere(interrupt: Interruption, name: str) -> None:
+async def test_an_interrupted_await_raises_asyncios_usual_exception(interrupt: Interruption, name: str) -> None:
     # There is no majority, so no call ends by itself. One proposal fills the queue, so `wait_room` blocks.
     core = make_core(members=3, config=aioraft.Config(max_pending_proposals=1))
     if name != "start":
@@ -119,7 +119,7 @@ async def test_interrupting_stops_the_waiting_and_not_the_proposal(
 
 
 @on_every_loop
-async def test_a_storm_of_cancellations_loses_and_doubles_nothing() -> None:
+async def test_each_proposal_is_applied_exactly_once_despite_many_cancellations() -> None:
     applied: list[bytes] = []
 
     def script(entry: aioraft.Entry) -> bytes:
@@ -300,7 +300,7 @@ async def test_calls_made_while_closing_are_refused() -> None:
 
 
 @on_every_loop
-async def test_closing_lets_what_is_under_way_end() -> None:
+async def test_closing_lets_proposals_in_flight_finish() -> None:
     machine = Scripted()
     core = await started(machine)
     calls = [core.propose(b"x", None) for _ in range(500)]

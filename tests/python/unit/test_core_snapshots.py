@@ -40,7 +40,7 @@ MIB = 1 << 20
 VALUE = bytes(range(256)) * 40_000  # 10 MB: more than is buffered at once
 
 
-class Held(bytes):
+class BytesSubclass(bytes):
     """A subclass of bytes, which could override any method."""
 
 
@@ -52,7 +52,7 @@ FORMS: dict[str, tuple[Callable[[], Any], Any]] = {
     "bytes": (lambda: b"state", b"state"),
     "no bytes": (lambda: b"", b""),
     "long bytes": (lambda: VALUE, VALUE),
-    "a subclass": (lambda: Held(b"state"), b"state"),
+    "a subclass": (lambda: BytesSubclass(b"state"), b"state"),
     "bytearray": (lambda: bytearray(b"state"), b"state"),
     "memoryview": (lambda: memoryview(b"state"), b"state"),
     "every second byte": (lambda: memoryview(b"s-t-a-t-e")[::2], b"state"),
@@ -75,7 +75,7 @@ FORMS: dict[str, tuple[Callable[[], Any], Any]] = {
 
 @pytest.mark.parametrize("form", FORMS)
 @on_every_loop
-async def test_what_is_returned_is_restored(form: str, tmp_path: pathlib.Path) -> None:
+async def test_every_form_of_snapshot_data_is_restored(form: str, tmp_path: pathlib.Path) -> None:
     make, restored = FORMS[form]
     core = await started(Snapshotting(make), data_dir=tmp_path)
     await core.propose_many([b"x"] * 3, None)
@@ -91,7 +91,7 @@ async def test_what_is_returned_is_restored(form: str, tmp_path: pathlib.Path) -
 
 
 @on_every_loop
-async def test_it_is_the_state_between_two_entries() -> None:
+async def test_a_snapshot_is_the_state_between_two_entries() -> None:
     """This holds for a generator too, which is started at once, and while more commands are proposed."""
     captured: list[list[int]] = []
 
@@ -113,7 +113,7 @@ async def test_it_is_the_state_between_two_entries() -> None:
 
 
 @on_every_loop
-async def test_those_who_ask_meanwhile_get_the_same() -> None:
+async def test_concurrent_calls_share_one_snapshot() -> None:
     asked = 0
     gate = threading.Event()
 
@@ -176,7 +176,9 @@ PLACES: dict[str, Callable[[BaseException], Any]] = {
 
 @pytest.mark.parametrize("place", PLACES)
 @on_every_loop
-async def test_what_it_raises_fails_the_snapshot_and_not_the_node(place: str, caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_exception_in_snapshot_fails_the_snapshot_and_not_the_node(
+    place: str, caplog: pytest.LogCaptureFixture
+) -> None:
     errors = iter(RAISED)
     machine = Snapshotting(lambda: PLACES[place](next(errors)))
     core = await started(machine)
@@ -222,21 +224,21 @@ WRONG: dict[str, Callable[[], Any]] = {
 @pytest.mark.parametrize("wrapped", [False, True], ids=["", "in a thread"])
 @pytest.mark.parametrize("kind", WRONG)
 @on_every_loop
-async def test_a_wrong_type_is_said_clearly(kind: str, wrapped: bool) -> None:
+async def test_a_wrong_return_type_is_reported_clearly(kind: str, wrapped: bool) -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("error")  # such as "never awaited"
         core = await started(Snapshotting((lambda: WRONG[kind]) if wrapped else WRONG[kind]))
         raised = await outcome(core.snapshot(None))
         assert type(raised) is aioraft.SnapshotError
         assert "TypeError" in str(raised)
-        assert "must be bytes" in str(raised) or "make it plain, not async" in str(raised)
+        assert "must be bytes" in str(raised) or "use a plain def, not async" in str(raised)
         await core.close(0)
 
 
 @pytest.mark.parametrize("kind", LOOPS)
 @pytest.mark.parametrize("place", ["at once", "at the first chunk", "later"])
 @pytest.mark.parametrize("error", [KeyboardInterrupt("Ctrl-C"), SystemExit(7)], ids=lambda error: type(error).__name__)
-def test_what_ends_the_program_is_passed_on(error: BaseException, place: str, kind: str) -> None:
+def test_keyboard_interrupt_and_system_exit_propagate(error: BaseException, place: str, kind: str) -> None:
     cores: list[Core] = []
 
     async def main() -> None:
@@ -257,7 +259,7 @@ def test_what_ends_the_program_is_passed_on(error: BaseException, place: str, ki
 
 
 @on_every_loop
-async def test_a_disk_that_takes_no_more_fails_the_snapshot_and_not_the_node(
+async def test_a_full_disk_fails_the_snapshot_and_not_the_node(
     tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     file = tmp_path / f"{1:016x}-{0:016x}-{1:016x}.part"  # group, index and term
@@ -311,7 +313,7 @@ async def test_other_tasks_run_between_two_slow_chunks() -> None:
     await core.close(0)
 
 
-def test_a_thread_that_serialises_lets_the_loop_have_its_turns(tmp_path: pathlib.Path) -> None:
+def test_the_serialising_thread_does_not_starve_the_loop(tmp_path: pathlib.Path) -> None:
     """This holds however long the interpreter's switch interval is."""
     chunks = 500
 
@@ -344,7 +346,7 @@ def test_a_thread_that_serialises_lets_the_loop_have_its_turns(tmp_path: pathlib
 
 @pytest.mark.parametrize("form", [lambda value: value, lambda value: [value] * 3, lambda value: lambda: [value] * 3])
 @on_every_loop
-async def test_what_was_returned_is_let_go(form: Callable[[bytes], Any]) -> None:
+async def test_snapshot_data_is_freed(form: Callable[[bytes], Any]) -> None:
     value = bytes(MIB)
     before = sys.getrefcount(value)
     core = await started(Snapshotting(lambda: form(value)))
@@ -386,16 +388,20 @@ async def test_context_variables_are_those_of_apply() -> None:
 
 @on_every_loop
 async def test_calls_from_inside_are_refused() -> None:
+    errors = []
+
     def make() -> bytes:
-        return repr(type(refusal(lambda: core.snapshot(None)))).encode()
+        errors.append(type(refusal(lambda: core.snapshot(None))))
+        return b""
 
     core = await started(Snapshotting(make))
     assert await core.snapshot(None) == 0
+    assert errors == [aioraft.ReentrantCallError]
     await core.close(0)
 
 
 @on_every_loop
-async def test_without_the_method_it_is_refused() -> None:
+async def test_a_snapshot_is_refused_if_the_state_machine_lacks_the_method() -> None:
     core = await started(Scripted())
     error = refusal(lambda: core.snapshot(None))
     assert type(error) is aioraft.SnapshotError
@@ -403,7 +409,7 @@ async def test_without_the_method_it_is_refused() -> None:
     await core.close(0)
 
 
-# Ends
+# Closing during a snapshot
 
 
 def pull_for_ever() -> Iterator[bytes]:
@@ -417,7 +423,9 @@ def serialise_for_ever() -> Iterator[bytes]:
 
 @pytest.mark.parametrize("form", [pull_for_ever, lambda: serialise_for_ever], ids=["loop", "thread"])
 @on_every_loop
-async def test_closing_ends_it(form: Callable[[], Any], caplog: pytest.LogCaptureFixture) -> None:
+async def test_closing_the_node_aborts_a_snapshot_in_progress(
+    form: Callable[[], Any], caplog: pytest.LogCaptureFixture
+) -> None:
     core = await started(Snapshotting(form))
     snapshot = core.snapshot(None)
     await core.propose_many([b"x"] * 10, None)
@@ -438,7 +446,7 @@ async def test_closing_ends_it(form: Callable[[], Any], caplog: pytest.LogCaptur
 
 
 @on_every_loop
-async def test_the_last_seconds_are_enough_for_a_short_one() -> None:
+async def test_a_short_snapshot_finishes_within_the_close_timeout() -> None:
     core = await started(Snapshotting(lambda: lambda: b"state"))
     snapshot = core.snapshot(None)
     await core.close(DEADLINE)
@@ -448,7 +456,7 @@ async def test_the_last_seconds_are_enough_for_a_short_one() -> None:
 # Restoring
 
 
-async def taken(folder: pathlib.Path, make: Callable[[], Any], entries: int = 3) -> None:
+async def write_snapshot(folder: pathlib.Path, make: Callable[[], Any], entries: int = 3) -> None:
     """Write a snapshot of `entries` entries into `folder`."""
     core = await started(Snapshotting(make), data_dir=folder)
     await core.propose_many([b"x"] * entries, None)
@@ -469,8 +477,8 @@ class Restoring(Snapshotting):
     "error", [*RAISED, Exception("any"), NotImplementedError("none")], ids=lambda e: type(e).__name__
 )
 @on_every_loop
-async def test_what_restore_raises_stops_the_node(error: BaseException, tmp_path: pathlib.Path) -> None:
-    await taken(tmp_path, lambda: [b"one"])
+async def test_an_exception_in_restore_stops_the_node(error: BaseException, tmp_path: pathlib.Path) -> None:
+    await write_snapshot(tmp_path, lambda: [b"one"])
     core = await started(Restoring(lambda _: raises(error)), data_dir=tmp_path, members=3)
     stopped = core.stopped
     while stopped is None:
@@ -489,7 +497,7 @@ def test_ctrl_c_in_restore_is_passed_on(kind: str, tmp_path: pathlib.Path) -> No
     error = KeyboardInterrupt("Ctrl-C")
 
     async def main() -> None:
-        await taken(tmp_path, lambda: b"state")
+        await write_snapshot(tmp_path, lambda: b"state")
         core = await started(Restoring(lambda _: raises(error)), data_dir=tmp_path)
         await core.propose(b"x", None)
 
@@ -500,10 +508,10 @@ def test_ctrl_c_in_restore_is_passed_on(kind: str, tmp_path: pathlib.Path) -> No
 @pytest.mark.parametrize("swallowed", [False, True])
 @pytest.mark.parametrize("form", ["bytes", "chunks"])
 @on_every_loop
-async def test_damage_stops_the_node_whatever_restore_makes_of_it(
+async def test_a_damaged_snapshot_stops_the_node_even_if_restore_catches_the_error(
     form: str, swallowed: bool, tmp_path: pathlib.Path
 ) -> None:
-    await taken(tmp_path, (lambda: VALUE) if form == "bytes" else lambda: [b"one", VALUE])
+    await write_snapshot(tmp_path, (lambda: VALUE) if form == "bytes" else lambda: [b"one", VALUE])
     (file,) = tmp_path.glob("*.snapshot")
     data = bytearray(file.read_bytes())
     data[len(data) // 2] ^= 1
@@ -529,8 +537,8 @@ async def test_damage_stops_the_node_whatever_restore_makes_of_it(
 
 
 @on_every_loop
-async def test_chunks_end_with_restore(tmp_path: pathlib.Path) -> None:
-    await taken(tmp_path, lambda: [b"one", b"two"])
+async def test_chunks_cannot_be_read_after_restore_has_returned(tmp_path: pathlib.Path) -> None:
+    await write_snapshot(tmp_path, lambda: [b"one", b"two"])
     kept: list[Iterator[bytes]] = []
     first: list[bytes] = []
 
@@ -547,8 +555,8 @@ async def test_chunks_end_with_restore(tmp_path: pathlib.Path) -> None:
 
 
 @on_every_loop
-async def test_everybody_notices_that_the_cursor_has_jumped(tmp_path: pathlib.Path) -> None:
-    await taken(tmp_path, lambda: b"state", entries=5)
+async def test_waiters_and_readers_notice_that_a_restore_advanced_the_applied_index(tmp_path: pathlib.Path) -> None:
+    await write_snapshot(tmp_path, lambda: b"state", entries=5)
     core = make_core(Snapshotting(), data_dir=tmp_path)
     starting = core.start()
     reader = Commits(core, 0)
@@ -592,8 +600,8 @@ class Durable(Snapshotting):
 
 
 @on_every_loop
-async def test_a_durable_state_goes_on_where_it_is(tmp_path: pathlib.Path) -> None:
-    await taken(tmp_path, lambda: b"state", entries=3)
+async def test_a_durable_state_machine_is_restored_only_if_it_is_behind_the_snapshot(tmp_path: pathlib.Path) -> None:
+    await write_snapshot(tmp_path, lambda: b"state", entries=3)
     ahead = Durable((7, 1))
     core = await started(ahead, data_dir=tmp_path)
     assert (core.applied, await core.read_barrier(None)) == (7, 7)
@@ -607,7 +615,7 @@ async def test_a_durable_state_goes_on_where_it_is(tmp_path: pathlib.Path) -> No
 
 
 @on_every_loop
-async def test_a_snapshot_that_the_end_of_the_node_forestalls_says_so() -> None:
+async def test_a_snapshot_call_fails_if_the_node_closes_first() -> None:
     """`apply` closes the node just before the state machine would be asked for the snapshot."""
     for _ in range(20):
         machine = Snapshotting()

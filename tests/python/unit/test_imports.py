@@ -42,25 +42,25 @@ def test_pytest_loads_no_node_where_no_test_uses_one() -> None:
 
 @pytest.mark.parametrize("command", ["status", "inspect"])
 def test_a_command_for_operators_loads_neither_a_node_nor_asyncio(command: str) -> None:
-    """Probes and scripts call it every few seconds."""
+    """Probes and scripts run these commands every few seconds."""
     run = f"from aioraft import _cli; _cli.main(['{command}'])"
     found = loaded_by(f"import contextlib\nwith contextlib.suppress(SystemExit): {run}")
     assert {"aioraft._cli", "argparse"} <= set(found)
     assert not {"asyncio", "aioraft._public", "aioraft._node", "aioraft._client"} & set(found)
 
 
-def test_a_node_loads_no_package_of_others() -> None:
+def test_a_node_loads_no_third_party_package() -> None:
     found = loaded_by("import aioraft; aioraft.Node")
     assert {"aioraft._node", "asyncio"} <= set(found)
     assert not {"aiohttp", "argparse", "cronsim", "msgspec", "prometheus_client", "pytest", "rich"} & set(found)
 
 
 @pytest.mark.parametrize("module", PUBLIC)
-def test_each_public_module_can_be_the_first(module: str) -> None:
+def test_each_public_module_can_be_imported_first(module: str) -> None:
     assert f"aioraft.{module}" in loaded_by(f"import aioraft.{module}; aioraft.{module}.__all__")
 
 
-def test_what_a_test_puts_in_place_of_a_name_stays() -> None:
+def test_lazy_loading_does_not_overwrite_a_patched_name() -> None:
     with unittest.mock.patch("aioraft.Node") as node:
         from aioraft import testing  # not an attribute of `aioraft` until it is imported
 
@@ -70,7 +70,7 @@ def test_what_a_test_puts_in_place_of_a_name_stays() -> None:
         assert aioraft.Node is node
 
 
-def test_the_names_are_there_before_one_is_used() -> None:
+def test_dir_and_star_import_work_before_any_name_is_used() -> None:
     shown = "import aioraft; assert set(aioraft.__all__) < set(dir(aioraft)); from aioraft import *; Node"
     loaded_by(shown)
     with pytest.raises(AttributeError, match="module 'aioraft' has no attribute 'Nod'"):

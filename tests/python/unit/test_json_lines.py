@@ -36,12 +36,12 @@ def test_values_survive_the_round_trip(value: Any) -> None:
     assert (again, type(again)) == (value, type(value))
 
 
-def test_a_number_that_is_none_stays_so() -> None:
+def test_nan_survives_the_round_trip() -> None:
     assert math.isnan(from_json(to_json(math.nan)))
 
 
 @pytest.mark.parametrize("value", [{1, 2}, 1j, object()])
-def test_what_has_no_form_is_refused(value: object) -> None:
+def test_a_value_without_a_json_form_is_refused(value: object) -> None:
     with pytest.raises(TypeError, match="has no form in JSON"):
         to_json([value])
 
@@ -58,7 +58,7 @@ def test_what_has_no_form_is_refused(value: object) -> None:
         ({"$bytes": "aGk=", "a": 1}, "beside other keys"),
     ],
 )
-def test_a_form_that_is_never_written_is_refused(written: Any, reason: str) -> None:
+def test_a_malformed_tagged_value_is_refused(written: Any, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         from_json(written)
 
@@ -77,11 +77,11 @@ def test_a_file_is_read_as_an_editor_has_saved_it(encoding: str, end: str) -> No
         (b"[1]", "line 2: it must be an object"),
         (b'{"a": NaN}', r'line 2: .* write \{"\$float": "nan"\}'),
         (b'{"a": -Infinity}', r'line 2: .* write \{"\$float": "-inf"\}'),
-        (b'{"a": 1, "a": 2}', "line 2: .* a key stands twice"),
+        (b'{"a": 1, "a": 2}', "line 2: .* a key occurs twice"),
         (b'{"a": "\xfc"}', "line 2: it is not in UTF-8: save the file as UTF-8"),
         (b"[" * 100_000, "line 2: it is not JSON"),
     ],
 )
-def test_what_is_wrong_is_said_with_its_line(second: bytes, reason: str) -> None:
+def test_an_error_names_its_line(second: bytes, reason: str) -> None:
     with pytest.raises(LineError, match=reason):
         list(records(b'{"a": 1}\n' + second + b"\n"))

@@ -14,14 +14,14 @@ pytestmark = pytest.mark.asyncio
 
 
 @pytest.mark.parametrize("listen", ["127.0.0.1:0", "localhost:0", "127.0.0.2:0"])
-async def test_loopback_is_free(listen: str) -> None:
+async def test_loopback_is_allowed_without_insecure(listen: str) -> None:
     if sys.platform == "darwin" and listen.startswith("127.0.0.2"):
         pytest.skip("macOS has the first address of loopback only")
     with await bind(listen, insecure=False) as bound:
         assert bound.getsockname()[1] > 0
 
 
-async def test_what_others_can_reach_is_refused() -> None:
+async def test_an_address_that_other_machines_can_reach_needs_insecure() -> None:
     with pytest.raises(aioraft.ConfigError, match=r"listen = '0\.0\.0\.0:0' is 0\.0\.0\.0, which other machines can"):
         await bind("0.0.0.0:0", insecure=False)
     with socket.socket() as everywhere:
@@ -52,7 +52,7 @@ async def test_an_address_of_a_family_that_the_kernel_lacks_is_skipped(monkeypat
         assert bound.getsockname()[0] == "127.0.0.1"
 
 
-async def test_a_name_is_taken_if_its_first_address_is(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_binding_a_name_fails_if_its_first_address_is_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         resolve_to(monkeypatch, port, (socket.AF_INET, "127.0.0.1"), (socket.AF_INET, "127.0.0.2"))

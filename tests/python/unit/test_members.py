@@ -98,8 +98,8 @@ def test_members_are_not_empty() -> None:
         node(members={})
 
 
-def test_keys_that_are_text_are_told_from_numbers() -> None:
-    with pytest.raises(aioraft.ConfigError, match=r"^a key of members = '1': .*; '1' is a text, the number is 1$"):
+def test_a_member_id_given_as_a_string_is_refused_with_a_hint() -> None:
+    with pytest.raises(aioraft.ConfigError, match=r"^a key of members = '1': .*; '1' is a string: give the number 1$"):
         node(members={"1": "127.0.0.1:7401"})
 
 
@@ -113,13 +113,13 @@ def test_ids(bad: Any) -> None:
         node(id=2, members={bad: "127.0.0.1:7401", 2: "127.0.0.1:7402"})
 
 
-def test_a_node_is_a_member() -> None:
+def test_the_nodes_own_id_must_be_in_members() -> None:
     with pytest.raises(aioraft.ConfigError, match=r"id = 4 is not in members, which has \[1, 2, 3\]"):
         node(id=4)
 
 
 @pytest.mark.parametrize("twin", ["Host.:7400", "host:7400"])
-def test_an_address_belongs_to_one(twin: str) -> None:
+def test_two_members_cannot_share_an_address(twin: str) -> None:
     with pytest.raises(aioraft.ConfigError, match=r"members\[2\] = .* is the address of member 1"):
         node(members={1: "host:7400", 2: twin})
 

@@ -48,7 +48,7 @@ def queues(cluster: Cluster[Any]) -> list[Queue[str]]:
     return [Queue[str].on(node, "queue") for node in cluster.nodes]
 
 
-def test_a_counter_stays_what_a_snapshot_can_hold() -> None:
+def test_a_counter_refuses_a_total_that_a_snapshot_cannot_hold() -> None:
     replicas = alone(Counter)
     assert replicas.apply(Counter.add.encode("it", 2**63 - 1)) == 2**63 - 1
     with pytest.raises(OverflowError, match="more than a snapshot can hold"):
@@ -87,7 +87,7 @@ def test_a_counter_is_read_and_set_at_once() -> None:
     assert replicas.target("it").total == 5
 
 
-def test_a_set_in_one_command() -> None:
+def test_update_pop_and_clear_of_a_set() -> None:
     replicas = alone(Set[int])
     assert replicas.apply(Set[int].update.encode("it", [3, 1, 3, 2])) == 3
     # Only one replica is taking a snapshot; the results must still agree.
@@ -162,7 +162,7 @@ def test_a_list_does_what_pythons_does() -> None:
 
 
 @pytest.mark.asyncio
-async def test_what_a_list_shows() -> None:
+async def test_the_queries_of_a_list() -> None:
     async with Cluster(1, lambda: Objects({"it": List[str]()})) as cluster:
         steps = List[str].on(cluster.nodes[0], "it")
         await steps.extend(["wash", "dry", "fold"])
@@ -217,7 +217,7 @@ async def test_a_map_has_keys_of_any_type() -> None:
 # Dict
 
 
-def test_a_dict_in_one_command() -> None:
+def test_the_compound_commands_of_a_dict() -> None:
     replicas = alone(Dict[int])
     replicas.apply(Dict[int].update.encode("it", {"a": 1, "b": 2}, ttl=5))
     assert replicas.apply(Dict[int].setdefault.encode("it", "a", 7)) == 1
@@ -234,7 +234,7 @@ def test_a_dict_in_one_command() -> None:
     replicas.restart()
 
 
-def test_pages_of_keys_are_those_of_all_keys_while_keys_come_and_go() -> None:
+def test_pages_of_keys_stay_correct_while_keys_are_added_and_deleted() -> None:
     replicas, rng, after = alone(Dict[int]), random.Random(5), None
     key = iter(lambda: f"{rng.choice('abc')}/{rng.randrange(9999):04}", None).__next__
     replicas.apply(Dict[int].update.encode("it", {key(): 1 for _ in range(5000)}))
@@ -254,7 +254,7 @@ def test_pages_of_keys_are_those_of_all_keys_while_keys_come_and_go() -> None:
         after = rng.choice((None, key(), behind[0] if behind else None))
 
 
-def test_the_next_page_of_keys_goes_over_few_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_next_page_of_keys_does_not_scan_all_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     replicas = alone(Dict[int])
     replicas.apply(Dict[int].update.encode("it", {f"{number * 7919 % 20_000:05}": 1 for number in range(20_000)}))
     target = replicas.target("it")
@@ -265,7 +265,7 @@ def test_the_next_page_of_keys_goes_over_few_of_them(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.asyncio
-async def test_who_watches_is_told_that_all_is_gone(cluster: Cluster[Any]) -> None:
+async def test_a_watch_reports_clear(cluster: Cluster[Any]) -> None:
     one, two, _ = dicts(cluster)
     watch, mirror = two.watch(), dict[str, int]()
     await one.put("a", 1)
@@ -299,7 +299,7 @@ async def test_one_of_many_that_compare_and_set_wins(cluster: Cluster[Any]) -> N
 
 
 @pytest.mark.asyncio
-async def test_a_key_runs_out_while_the_cluster_is_idle(cluster: Cluster[Any]) -> None:
+async def test_a_key_expires_while_the_cluster_is_idle(cluster: Cluster[Any]) -> None:
     one, _, three = dicts(cluster)
     await one.put("stays", 1)
     updates = three.watch()
@@ -312,7 +312,7 @@ async def test_a_key_runs_out_while_the_cluster_is_idle(cluster: Cluster[Any]) -
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("ttl", [1e11, 1e300])
-async def test_a_key_that_outlives_everybody(ttl: float, tmp_path: pathlib.Path) -> None:
+async def test_a_key_with_a_huge_ttl_survives_a_restart(ttl: float, tmp_path: pathlib.Path) -> None:
     async with Cluster(1, make, data_dir=tmp_path) as cluster:
         await dicts(cluster)[0].put("stays", 1, ttl=ttl)
         await cluster.nodes[0].snapshot()
@@ -320,7 +320,7 @@ async def test_a_key_that_outlives_everybody(ttl: float, tmp_path: pathlib.Path)
         assert await dicts(cluster)[0].items() == {"stays": 1}
 
 
-def test_when_a_key_runs_out() -> None:
+def test_when_a_key_expires() -> None:
     replicas = alone(Dict[int])
     replicas.apply(Dict[int].put.encode("it", "a", 1, ttl=10))
     replicas.apply(Dict[int].put.encode("it", "b", 1, ttl=5))
@@ -407,7 +407,9 @@ async def test_a_watch_goes_on_at_another_node(cluster: Cluster[Any]) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_watch_where_little_happens_keeps_up(cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_watch_of_a_quiet_prefix_does_not_fall_behind(
+    cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(_waiting, "_KEPT", 3)
     one = dicts(cluster)[0]
     await one.put("quiet", 1)
@@ -425,7 +427,7 @@ async def test_a_watch_where_little_happens_keeps_up(cluster: Cluster[Any], monk
 
 
 @pytest.mark.asyncio
-async def test_a_watch_that_is_ahead_of_its_node_is_told_nothing_twice(cluster: Cluster[Any]) -> None:
+async def test_a_watch_that_is_ahead_of_its_node_gets_no_update_twice(cluster: Cluster[Any]) -> None:
     one = dicts(cluster)[0]
     await one.put("a", 1)
     known = (await anext(one.watch())).index + 1000
@@ -452,7 +454,7 @@ async def test_a_cancelled_wait_of_a_watch_loses_nothing(cluster: Cluster[Any]) 
     assert [update async for update in watch] == []
 
 
-def test_who_is_too_far_behind_begins_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_watch_that_is_too_far_behind_gets_the_whole_state(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_waiting, "_KEPT", 3)
     replicas = alone(Dict[int])
     replicas.machines[1].targets["it"].watch()  # type: ignore[attr-defined]
@@ -462,7 +464,7 @@ def test_who_is_too_far_behind_begins_anew(monkeypatch: pytest.MonkeyPatch) -> N
     assert [update.is_whole for update in changes.after(2, "")] == [False] * 3
     assert [(update.is_whole, update.index, update.items) for update in changes.after(1, "")] == [(True, 5, {"a": 4})]
     monkeypatch.setattr(_waiting, "_KEPT_BYTES", 100)
-    replicas.apply(Dict[int].put.encode("it", "a" * 90, 6))  # so large that it is kept alone
+    replicas.apply(Dict[int].put.encode("it", "a" * 90, 6))  # so large that no earlier change is kept
     assert [update.is_whole for update in changes.after(4, "")] == [True]
     replicas.restart()
     changes = replicas.target("it")._changes
@@ -486,7 +488,7 @@ async def test_a_queue_hands_each_item_to_one_consumer(cluster: Cluster[Any]) ->
 
 
 @pytest.mark.asyncio
-async def test_what_a_crashed_consumer_had_comes_back(tmp_path: pathlib.Path) -> None:
+async def test_a_crashed_consumers_item_is_delivered_again(tmp_path: pathlib.Path) -> None:
     async with Cluster(3, make, data_dir=tmp_path) as cluster:
         one, _, three = queues(cluster)
         await one.put("work")
@@ -514,7 +516,7 @@ async def test_a_cancelled_get_takes_nothing(cluster: Cluster[Any]) -> None:
 
 
 @pytest.mark.asyncio
-async def test_who_closes_after_a_cancelled_get_has_given_the_item_back() -> None:
+async def test_a_client_that_closes_after_a_cancelled_get_has_given_the_item_back() -> None:
     async with Cluster(1, lambda: Objects({"it": Queue[str]()})) as cluster:
         jobs = Queue[str].on(cluster.nodes[0], "it")
         for turn in range(20):
@@ -535,7 +537,9 @@ async def test_who_closes_after_a_cancelled_get_has_given_the_item_back() -> Non
 
 
 @pytest.mark.asyncio
-async def test_who_closes_while_a_cancelled_get_takes_an_item_gives_it_back(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_closes_while_a_cancelled_get_takes_an_item_gives_it_back(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     take, has_taken, is_closing = Queue._take, asyncio.Event(), asyncio.Event()
 
     async def take_slowly(queue: Queue[str], lease: float) -> Any:
@@ -575,13 +579,15 @@ async def test_a_node_closes_whatever_the_fields_of_its_objects_are_called() -> 
 
 
 @pytest.mark.asyncio
-async def test_who_watches_other_keys_is_left_alone(cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_watch_is_unaffected_by_changes_outside_its_prefix(
+    cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(_waiting, "_KEPT", 100)
     mine, _, other = dicts(cluster)
     watching = aiter(mine.watch("a/"))
     assert (await anext(watching)).is_whole
     waiting = asyncio.ensure_future(anext(watching))
-    for number in range(300):  # more than are kept
+    for number in range(300):  # more changes than the node keeps for watches
         await other.put(f"b/{number}", number)
     await mine.put("a/1", 1)
     update = await waiting
@@ -589,7 +595,7 @@ async def test_who_watches_other_keys_is_left_alone(cluster: Cluster[Any], monke
 
 
 @pytest.mark.asyncio
-async def test_who_cannot_take_an_item_leaves_it_to_the_next(cluster: Cluster[Any]) -> None:
+async def test_a_get_that_fails_leaves_the_item_to_the_next_consumer(cluster: Cluster[Any]) -> None:
     queue: Any = queues(cluster)[0]
     mistaken = asyncio.create_task(queue.get(lease="a minute"))
     await settle()
@@ -603,7 +609,7 @@ async def test_who_cannot_take_an_item_leaves_it_to_the_next(cluster: Cluster[An
 
 
 @pytest.mark.asyncio
-async def test_who_is_cancelled_and_cannot_take_an_item_leaves_it_to_the_next(
+async def test_a_cancelled_get_that_fails_leaves_the_item_to_the_next_consumer(
     cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     queue = queues(cluster)[0]
@@ -740,7 +746,7 @@ def test_an_item_that_fails_too_often_is_set_aside() -> None:
     replicas.apply(Queue[str].put.encode("it", "poison"))
     replicas.restart()
     assert attempt(take()) == 1
-    replicas.pass_time(5)  # it was not done in time
+    replicas.pass_time(5)  # the lease expires
     second = take()
     assert replicas.apply(Queue[str].give_back.encode("it", second, counts=False))
     again = take()
@@ -761,7 +767,7 @@ def test_an_item_that_fails_too_often_is_set_aside() -> None:
     assert replicas.apply(Queue[str].retry_failed.encode("it")) == 0
 
 
-def test_a_queue_as_the_former_build_knew_it(caplog: pytest.LogCaptureFixture) -> None:
+def test_version_1_of_the_queue_commands_behaves_as_before(caplog: pytest.LogCaptureFixture) -> None:
     """Commands in the former build's log, and from its clients, have the same results as in that build."""
     replicas = alone(lambda: Queue[str](maxsize=1, attempts=1))
 
@@ -792,7 +798,7 @@ async def test_a_node_without_a_leader_does_not_say_that_a_queue_is_empty(cluste
 
 
 @pytest.mark.asyncio
-async def test_who_waits_for_a_queue_can_give_up() -> None:
+async def test_get_and_wait_for_room_can_time_out() -> None:
     async with Cluster(1, lambda: Objects({"it": Queue[str](maxsize=1)})) as cluster, cluster.connect() as client:
         for one in (cluster.nodes[0], client):
             queue = Queue[str].on(one, "it")
@@ -810,7 +816,7 @@ async def test_who_waits_for_a_queue_can_give_up() -> None:
                 await waiting
 
 
-def test_objects_of_one_node_wake_by_themselves() -> None:
+def test_each_object_of_a_node_has_its_own_alarm() -> None:
     replicas = Replicas(make)
     replicas.apply(Dict[int].put.encode("dict", "a", 1, ttl=3))
     replicas.apply(Queue[str].put.encode("queue", "work"))
@@ -825,7 +831,7 @@ def test_objects_of_one_node_wake_by_themselves() -> None:
 
 
 @pytest.mark.asyncio
-async def test_who_waits_hears_that_the_node_is_closed(cluster: Cluster[Any]) -> None:
+async def test_a_waiting_get_fails_when_the_node_closes(cluster: Cluster[Any]) -> None:
     waiting = asyncio.create_task(queues(cluster)[0].get())
     await settle()
     await cluster.nodes[0].aclose()

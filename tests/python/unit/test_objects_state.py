@@ -159,7 +159,7 @@ class Variadic(aioraft.Replicated):
 @pytest.mark.parametrize(
     ("kind", "says"),
     [
-        (WithSet, "WithSet.rooms holds a set, whose order is another one on every node"),
+        (WithSet, "WithSet.rooms holds a set, whose order differs between nodes"),
         (WithRandom, "WithRandom.dice holds a Random, which the codec cannot write"),
         (Undeclared, "Undeclared.items is not declared, so no snapshot would hold it"),
         (Unset, "Unset.items is declared and has no value: set it in __init__"),
@@ -200,7 +200,7 @@ class Careless(aioraft.Replicated):
         self.value = "text"  # type: ignore[assignment]
 
 
-def test_attributes_do_not_come_and_go() -> None:
+def test_a_command_cannot_add_or_delete_attributes() -> None:
     replicas = alone(Careless)
     for command, says in ((Careless.make, "other is not declared"), (Careless.lose, "value belongs to the state")):
         with pytest.raises(aioraft.ConfigError, match=f"Careless.{says}"):
@@ -209,7 +209,7 @@ def test_attributes_do_not_come_and_go() -> None:
         assert vars(replicas.target("it")) == {"value": 3, "share": 1.0}
 
 
-def test_a_float_is_one_whatever_was_assigned() -> None:
+def test_an_int_assigned_to_a_float_field_becomes_a_float() -> None:
     replicas = alone(Careless)
     assert replicas.apply(Careless.show.encode("it", 1)) == "1.0"
     replicas.apply(Careless.take.encode("it", 7))
@@ -220,15 +220,15 @@ def test_a_float_is_one_whatever_was_assigned() -> None:
 def test_a_state_that_no_node_could_restore_makes_no_snapshot() -> None:
     replicas = alone(Careless)
     replicas.apply(Careless.spoil.encode("it"))
-    with pytest.raises(TypeError, match=r"Careless\.value is a str, which cannot be read again as what is declared"):
+    with pytest.raises(TypeError, match=r"Careless\.value is a str, which cannot be decoded as its declared type"):
         replicas.machines[0].snapshot()
 
 
-def test_no_command_takes_the_place_of_what_every_object_has() -> None:
+def test_all_public_names_of_replicated_are_reserved() -> None:
     assert {name for name in vars(aioraft.Replicated) if not name.startswith("_")} == _schema._RESERVED_NAMES
 
 
-def test_what_this_node_does_not_know_stops_it() -> None:
+def test_an_unknown_object_or_command_stops_the_node() -> None:
     replicas = alone(Careless)
     for data in (command_header("it", "make", 2), command_header("else", "make", 1), b"", b"\x09it"):
         with pytest.raises(ObjectsMismatch, match="this node does not know"):
@@ -253,7 +253,7 @@ class Places(Sized[Place]):
 
 
 @pytest.mark.parametrize("make", [Sized[Place], Places], ids=["parameter", "subclass"])
-def test_a_type_parameter_is_what_values_are_read_as(make: type[Sized[Place]]) -> None:
+def test_values_are_decoded_as_the_type_parameter(make: type[Sized[Place]]) -> None:
     replicas = alone(make)
     assert replicas.apply(make.put.encode("it", "a", Place(1, "a"))) is None
     assert replicas.apply(make.put.encode("it", "a", Place(2, "a"))) == Place(1, "a")
@@ -338,7 +338,7 @@ def test_a_command_that_nests_too_deeply_stops_no_node(levels: int) -> None:
         replicas.machines[0].snapshot()
 
 
-def test_a_stack_that_a_command_has_used_up_is_no_result() -> None:
+def test_a_stack_overflow_in_a_command_is_no_result() -> None:
     with pytest.raises(RecursionError):  # other nodes may have had more stack left
         alone(Nested).apply(Nested.use_up_the_stack.encode("it"))
 
@@ -381,7 +381,7 @@ def test_a_state_machine_beside_objects_gets_its_own_snapshot(machine: type[Chun
     assert own.total == restored
 
 
-def test_a_snapshot_from_before_there_were_objects_is_the_state_machines() -> None:
+def test_a_snapshot_from_before_there_were_objects_restores_the_state_machine() -> None:
     for data, restored in ((b"123", [b"123"]), (iter([b"1", b"23"]), [b"1", b"23"])):
         machine = Objects({"it": Store()}, Whole())
         machine.restore(data)
@@ -389,7 +389,7 @@ def test_a_snapshot_from_before_there_were_objects_is_the_state_machines() -> No
         assert own.total == restored
 
 
-def test_a_state_machine_comes_to_nodes_that_have_objects() -> None:
+def test_a_state_machine_can_be_added_to_nodes_that_have_objects() -> None:
     replicas = alone(Store)
     replicas.apply(Store.add.encode("it", Item("bolt", [])))
     chunks = snapshot(replicas.machines[0])
@@ -397,7 +397,7 @@ def test_a_state_machine_comes_to_nodes_that_have_objects() -> None:
     machine.restore(iter(chunks))
     assert machine.apply(aioraft.Entry(9, 1, b"5", kind=1)) == 5
     with pytest.raises(aioraft.ConfigError, match="start all nodes with it before you send it commands"):
-        machine.restore(iter(chunks))  # it would lose the 5
+        machine.restore(iter(chunks))  # this would discard the applied command
 
 
 class Stock(aioraft.Replicated):
@@ -418,10 +418,10 @@ class LargeStock(aioraft.Replicated):
 
 
 class RenamedStock(aioraft.Replicated):
-    items: list[str] = []  # noqa: RUF012  # the objects copy it
+    items: list[str] = []  # noqa: RUF012  # each object gets its own copy
 
 
-def test_a_dictionary_becomes_a_table_and_nothing_else() -> None:
+def test_a_dict_field_can_be_restored_as_a_table_but_not_as_a_list() -> None:
     replicas = alone(Stock)
     for number in range(3):
         replicas.apply(Stock.put.encode("it", str(number), number))
@@ -430,11 +430,11 @@ def test_a_dictionary_becomes_a_table_and_nothing_else() -> None:
     large.restore(iter(chunks))
     target: Any = large.targets["it"]
     assert dict(target.items) == {"0": 0, "1": 1, "2": 2}
-    with pytest.raises(aioraft.ConfigError, match=r"RenamedStock\.items with another type .* a name that none has had"):
+    with pytest.raises(aioraft.ConfigError, match=r"RenamedStock\.items with another type .* a name never used before"):
         renamed.restore(iter(chunks))
 
 
-def test_a_snapshot_of_whole_numbers_is_the_state_of_nodes_that_now_read_floats() -> None:
+def test_after_a_change_from_int_to_float_restore_and_replay_agree() -> None:
     put = Dict[int].put.encode("it", "bolt", 3)
     before, after = alone(Dict[int]), alone(Dict[float])
     before.apply(put)
@@ -443,7 +443,7 @@ def test_a_snapshot_of_whole_numbers_is_the_state_of_nodes_that_now_read_floats(
     assert snapshot(after.machines[0])[1:] == snapshot(after.machines[1])[1:]
 
 
-def test_an_object_that_nobody_has_used_is_in_no_snapshot() -> None:
+def test_an_unused_object_is_in_no_snapshot() -> None:
     used = Replicas(lambda: Objects({"it": Store(), "new": Careless()}))
     used.apply(Store.add.encode("it", Item("bolt", [])))
     older = Objects({"it": Store()})
@@ -454,7 +454,7 @@ def test_an_object_that_nobody_has_used_is_in_no_snapshot() -> None:
         older.restore(iter(snapshot(used.machines[0])))
 
 
-def test_a_state_machine_needs_snapshots_of_its_own_kind() -> None:
+def test_a_state_machine_beside_objects_must_have_snapshots_and_not_be_durable() -> None:
     class Durable(Whole):
         def durable_applied(self) -> tuple[int, int] | None:
             return 1, 1
@@ -493,7 +493,7 @@ def test_an_object_belongs_to_one_node() -> None:
         Objects({"it": store})
 
 
-def test_a_snapshot_that_nobody_reads_to_its_end_costs_nothing_for_long() -> None:
+def test_a_table_drops_the_reader_of_an_abandoned_snapshot() -> None:
     replicas = alone(Store)
     replicas.apply(Store.add.encode("it", Item("bolt", [])))
     begun: Any = replicas.machines[0].snapshot()
@@ -508,7 +508,7 @@ def test_a_snapshot_that_nobody_reads_to_its_end_costs_nothing_for_long() -> Non
     assert list(table) == ["bolt", "axe", "saw"]
 
 
-def test_commands_of_one_kind_only() -> None:
+def test_the_entry_kind_of_object_commands_is_stable() -> None:
     assert OBJECT == 4  # existing logs contain this number
 
 

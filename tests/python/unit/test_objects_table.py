@@ -30,7 +30,7 @@ STEPS = st.lists(
 
 @settings(deadline=None, derandomize=True, max_examples=rounds(200, nightly=2000))
 @given(STEPS)
-def test_it_is_a_dict_and_snapshots_are_of_their_moment(steps: list[tuple[str, int]]) -> None:
+def test_a_table_behaves_like_a_dict_and_snapshots_ignore_later_changes(steps: list[tuple[str, int]]) -> None:
     table: Table[int, int] = Table()
     expected: dict[int, int] = {}
     snapshots = []
@@ -58,14 +58,14 @@ def test_it_is_a_dict_and_snapshots_are_of_their_moment(steps: list[tuple[str, i
 
 
 @pytest.mark.parametrize("is_read", [False, True])
-def test_keys_that_come_during_an_iteration_end_it_on_every_node(is_read: bool) -> None:
+def test_deleting_a_key_during_iteration_raises_with_or_without_a_snapshot(is_read: bool) -> None:
     table: Table[int, int] = Table()
     for key in range(9):
         table[key] = key
     reader = table._snapshot() if is_read else None
     for key in table:
-        table[key] += 1  # which changes no key
-    with pytest.raises(RuntimeError, match="keys of a Table came or went"):
+        table[key] += 1  # no key is added or removed
+    with pytest.raises(RuntimeError, match="keys of a Table changed"):
         for key in table:
             del table[key]
     assert list(table.values()) == list(range(2, 10))

@@ -80,7 +80,7 @@ async def test_a_rolling_upgrade(tmp_path: pathlib.Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_new_command_is_refused_in_time_and_says_who_lacks_it() -> None:
+async def test_a_new_command_times_out_and_names_the_node_that_lacks_it() -> None:
     config = dataclasses.replace(TEST_CONFIG, propose_timeout=0.3)
     async with Cluster(3, builds(new, old, new), config=config) as cluster:
         await cluster.leader()
@@ -101,7 +101,7 @@ async def test_the_last_node_that_lacks_a_command_is_removed() -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_meets_what_it_does_not_know_stops() -> None:
+async def test_a_node_stops_at_an_unknown_command() -> None:
     async with Cluster(3, builds(new, new, new, old)) as cluster:
         await New.on(cluster.nodes[0], "it").limit(5)
         late = await cluster.add()
@@ -111,7 +111,7 @@ async def test_a_node_that_meets_what_it_does_not_know_stops() -> None:
 
 
 @pytest.mark.asyncio
-async def test_objects_come_to_an_application_by_a_rolling_upgrade(tmp_path: pathlib.Path) -> None:
+async def test_a_rolling_upgrade_adds_objects_to_an_application(tmp_path: pathlib.Path) -> None:
     def with_objects() -> Objects:
         return Objects({"hits": Counter()}, Kept())
 
@@ -139,7 +139,7 @@ class Begun(Old):
 
 
 @pytest.mark.asyncio
-async def test_a_setting_that_differs_between_nodes_counts_once(tmp_path: pathlib.Path) -> None:
+async def test_nodes_with_different_initial_values_agree_on_one(tmp_path: pathlib.Path) -> None:
     settings = itertools.count(100, 100)
     async with Cluster(3, lambda: Objects({"it": Begun(next(settings))}), data_dir=tmp_path) as cluster:
         everywhere = [Begun.on(node, "it") for node in cluster.nodes]
@@ -204,5 +204,5 @@ def test_versions_are_checked() -> None:
     with pytest.raises(aioraft.ConfigError, match=r"command\(version=0\): versions count from 1"):
         aioraft.command(version=0)
     for version in (1, 2):
-        with pytest.raises(aioraft.ConfigError, match="it must be a version in front of 2, and each once"):
+        with pytest.raises(aioraft.ConfigError, match="it must be a version below 2, and each once"):
             New.add.before(version)

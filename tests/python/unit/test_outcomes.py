@@ -30,8 +30,8 @@ def test_results(value: Any) -> None:
 
 
 @pytest.mark.parametrize("value", [object(), 2**65, {"a": lambda: 1}])
-def test_results_that_nobody_can_be_sent(value: object) -> None:
-    with pytest.raises(TypeError, match=f"the result is a {type(value).__name__}, which no client can be sent"):
+def test_results_that_cannot_be_encoded(value: object) -> None:
+    with pytest.raises(TypeError, match=f"the result is a {type(value).__name__}, which cannot be sent to a client"):
         _outcomes.decode(_outcomes.of_result(value))
 
 
@@ -59,7 +59,7 @@ def test_exceptions_that_every_client_knows(error: Exception) -> None:
     ],
     ids=lambda one: one if isinstance(one, str) else "",
 )
-def test_exceptions_that_a_client_is_told_of(error: BaseException, name: str) -> None:
+def test_other_exceptions_reach_a_client_as_remote_errors(error: BaseException, name: str) -> None:
     found = raised(error)
     assert isinstance(found, aioraft.RemoteError)
     assert found.type.endswith(name)
@@ -72,7 +72,7 @@ def test_an_error_longer_than_any_message_is_cut() -> None:
     assert 10_000 < len(str(found)) < 11_000
 
 
-def test_questions_to_what_is_not_there() -> None:
+def test_a_query_fails_without_a_query_method_or_objects() -> None:
     for kind, message in ((1, r"Adder has no query\(\)"), (OBJECT, "no replicated objects")):
         with pytest.raises((NotImplementedError, aioraft.ConfigError), match=message):
             _outcomes.decode(_outcomes.ask(Adder(), kind, b""))

@@ -18,7 +18,7 @@ def renew(replicas: Replicas, name: str) -> Any:
     return replicas.apply(Keys.renew.encode("it", "leader", name, TTL_S))
 
 
-def test_a_lock_has_one_holder_until_it_runs_out() -> None:
+def test_a_lock_has_one_holder_until_it_expires() -> None:
     replicas = alone(Keys)
     assert [take(replicas, "a"), take(replicas, "b"), renew(replicas, "b")] == [True, False, False]
     replicas.pass_time(TTL_S - 1)
@@ -32,7 +32,7 @@ def test_a_lock_has_one_holder_until_it_runs_out() -> None:
     assert not renew(replicas, "b")
 
 
-def test_a_lock_that_ran_out_is_renewed_unless_another_one_has_had_it() -> None:
+def test_an_expired_lock_can_be_renewed_only_by_its_last_holder() -> None:
     replicas = alone(Keys)
     assert not renew(replicas, "a"), "it never had it"
     take(replicas, "a")
@@ -64,7 +64,7 @@ def test_keys_are_written_and_removed_under_conditions() -> None:
     assert [remove(version=second), remove(value="2"), remove()] == [False, False, True]
 
 
-def test_what_is_removed_as_a_whole_is_forgotten() -> None:
+def test_remove_under_also_forgets_a_locks_last_holder() -> None:
     replicas = alone(Keys)
     take(replicas, "a")
     replicas.apply(Keys.write.encode("it", "other", "stays"))

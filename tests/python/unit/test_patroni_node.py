@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._patroni import _node as _companion
+from aioraft._patroni import _node as _node
 from aioraft._patroni._node import Settings
 
 SECTION = {"self_addr": "127.0.0.1:2222", "password": "secret"}
@@ -22,7 +22,7 @@ def test_a_node_that_cannot_start_is_started_later(
 ) -> None:
     start, attempts, started = subprocess.Popen, [], threading.Event()
 
-    def start_at_second(_: list[str], **options: Any) -> subprocess.Popen[bytes]:
+    def fail_once_then_start(_: list[str], **options: Any) -> subprocess.Popen[bytes]:
         attempts.append(options)
         if len(attempts) == 1:
             raise BlockingIOError(errno.EAGAIN, "no process left")
@@ -30,17 +30,17 @@ def test_a_node_that_cannot_start_is_started_later(
         started.set()
         return process
 
-    monkeypatch.setattr(subprocess, "Popen", start_at_second)
-    monkeypatch.setattr(_companion, "_RESTART_DELAY_S", 0.0)
-    companion = _companion.NodeSupervisor(Settings.read(SECTION))
+    monkeypatch.setattr(subprocess, "Popen", fail_once_then_start)
+    monkeypatch.setattr(_node, "_RESTART_DELAY_S", 0.0)
+    supervisor = _node.NodeSupervisor(Settings.read(SECTION))
     try:
         assert started.wait(60)
     finally:
-        companion.close()
+        supervisor.close()
     assert "no process left" in caplog.text
 
 
-def test_a_password_says_what_it_needs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_password_without_cryptography_names_the_extra_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "aioraft._patroni._password", raising=False)
     monkeypatch.setitem(sys.modules, "cryptography", None)
     with pytest.raises(aioraft.ConfigError, match=r"pip install 'aioraft\[patroni\]'"):

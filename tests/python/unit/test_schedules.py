@@ -16,7 +16,7 @@ def at(text: str, tz: datetime.tzinfo = datetime.UTC) -> int:
     return round(datetime.datetime.fromisoformat(text).replace(tzinfo=tz).timestamp()) * 10**9
 
 
-def test_cron_knows_time_zones_and_their_summers() -> None:
+def test_cron_handles_time_zones_and_daylight_saving_time() -> None:
     berlin = zoneinfo.ZoneInfo("Europe/Berlin")
     nightly = Cron("30 2 * * *", berlin)
     repeated = datetime.datetime(2026, 10, 25, 2, 10, tzinfo=berlin, fold=1)  # the clock went back ten minutes ago
@@ -33,7 +33,7 @@ def test_cron_knows_time_zones_and_their_summers() -> None:
     assert nightly.after(autumn) == at("2027-11-01T02:30", berlin)
 
 
-def test_the_newest_that_is_due() -> None:
+def test_newest_returns_the_latest_due_tick() -> None:
     for schedule, minute in ((Cron("*/5 * * * *", datetime.UTC), at("2027-01-01T00:00")), (Interval(300), 0)):
         last = minute + 300 * 10**9
         for waited_s, expected_s in ((0, 300), (299.9, 300), (300, 300), (599, 300), (600, 600), (100_000, 99_900)):

@@ -45,12 +45,12 @@ def test_the_example_shows_the_defaults() -> None:
     assert found["node"]["cluster"] == inspect.signature(aioraft.Node).parameters["cluster"].default
 
 
-def test_what_a_node_takes_can_be_said() -> None:
+def test_the_node_section_has_a_key_for_each_plain_argument_of_node() -> None:
     takes = set(inspect.signature(aioraft.Node).parameters) - {"state_machine", "objects", "config", "metadata"}
     assert set(SECTIONS["node"]) == takes
 
 
-def test_the_example_is_a_cluster_for_a_try() -> None:
+def test_the_example_configures_a_local_cluster_of_three() -> None:
     for number in (1, 2, 3):
         settings = read_settings(example(), id=number)
         assert settings.node["members"] == {it: f"127.0.0.1:740{it}" for it in (1, 2, 3)}
@@ -59,13 +59,13 @@ def test_the_example_is_a_cluster_for_a_try() -> None:
         assert settings.config == aioraft.Config()
 
 
-def test_false_stands_for_none_where_there_may_be_none() -> None:
+def test_false_means_none_for_optional_settings() -> None:
     settings = read_settings(f"{NODE}[config]\npropose_timeout = false\nsnapshot_bytes = false\ninsecure = false")
     assert (settings.config.propose_timeout, settings.config.snapshot_bytes) == (None, None)
     assert settings.config.insecure is False
 
 
-def test_a_node_by_name_fills_its_name_in() -> None:
+def test_the_nodes_name_replaces_the_placeholder() -> None:
     text = '[node]\nseeds = ["a:1", "b:1"]\nbootstrap_expect = 2\ndata_dir = "/data/{name}"\nadvertise = "{name}.kv:1"'
     settings = read_settings(text, name="kv-1")
     assert settings.node["data_dir"] == "/data/kv-1"
@@ -105,7 +105,7 @@ def test_a_mistake_is_one_sentence(text: str, said: str) -> None:
     assert said in with_toml_names(raised.value)
 
 
-def test_the_environment_says_what_the_file_says() -> None:
+def test_environment_variables_set_and_override_the_files_keys() -> None:
     environment = {
         "AIORAFT_SERVE_NODE_ID": "2",
         "AIORAFT_SERVE_NODE_MEMBERS": "1=a:7400, 2=b:7400",
@@ -143,14 +143,14 @@ def test_a_variable_that_is_misspelt_is_refused(variable: str, said: str) -> Non
         read_settings(NODE, environment={variable: "x"})
 
 
-def test_what_kubernetes_tells_of_a_service_is_passed_over() -> None:
-    told = {"SERVICE_HOST": "10.0.0.1", "HTTP_SERVICE_PORT_WEB": "80", "0_PORT": "tcp://10.0.0.1:80"}
-    told |= {"HTTP_PORT_80_TCP_ADDR": "10.0.0.1", "PORT_80_TCP": "tcp://10.0.0.1:80"}
-    environment = {f"AIORAFT_SERVE_{name}": value for name, value in told.items()}
+def test_the_service_variables_of_kubernetes_are_ignored() -> None:
+    variables = {"SERVICE_HOST": "10.0.0.1", "HTTP_SERVICE_PORT_WEB": "80", "0_PORT": "tcp://10.0.0.1:80"}
+    variables |= {"HTTP_PORT_80_TCP_ADDR": "10.0.0.1", "PORT_80_TCP": "tcp://10.0.0.1:80"}
+    environment = {f"AIORAFT_SERVE_{name}": value for name, value in variables.items()}
     assert read_settings(example(), id=1, environment=environment) == read_settings(example(), id=1)
 
 
-def test_a_token_that_nobody_could_send_is_questioned() -> None:
+def test_white_space_around_a_token_is_stripped_with_a_warning() -> None:
     with pytest.warns(UserWarning, match=r"^http\.token begins or ends with white space"):
         assert read_settings(f'{NODE}[http]\ntoken = "open sesame\\n"').http.token == "open sesame"
 
@@ -172,7 +172,7 @@ def test_the_command_names_the_file(tmp_path: pathlib.Path) -> None:
         assert done.stderr.count("\n") == 1
 
 
-def test_without_a_file_it_asks_which_of_the_three_it_is() -> None:
+def test_without_a_file_the_command_asks_for_an_id() -> None:
     done = command("serve")
     assert (done.returncode, done.stdout) == (Status.USAGE, "")
     assert done.stderr.startswith("aioraft serve: add --id 1, and start 2 and 3 in terminals of their own")

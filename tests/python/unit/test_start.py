@@ -41,7 +41,7 @@ async def test_a_directory_of_another_node_or_cluster(tmp_path: pathlib.Path) ->
         assert await again.propose(b"1") == 2
 
 
-async def test_members_only_bootstrap_and_then_the_log_knows_better(tmp_path: pathlib.Path) -> None:
+async def test_after_the_first_start_the_log_overrides_the_members_argument(tmp_path: pathlib.Path) -> None:
     async with node(tmp_path) as first:
         await first.ready(timeout=10)
     for members in ({1: "127.0.0.1:7401", 2: "127.0.0.1:7402"}, {1: "localhost:7499"}):
@@ -50,7 +50,7 @@ async def test_members_only_bootstrap_and_then_the_log_knows_better(tmp_path: pa
             assert list(again.members()) == [1]
 
 
-async def test_a_directory_in_use(tmp_path: pathlib.Path) -> None:
+async def test_start_refuses_a_data_directory_that_is_in_use(tmp_path: pathlib.Path) -> None:
     async with node(tmp_path) as first:
         with pytest.raises(
             aioraft.ConfigError,
@@ -60,7 +60,7 @@ async def test_a_directory_in_use(tmp_path: pathlib.Path) -> None:
         assert await first.propose(b"1") == 1
 
 
-async def test_an_address_in_use_or_open_to_others(tmp_path: pathlib.Path) -> None:
+async def test_start_refuses_a_listen_address_that_is_in_use_or_insecure(tmp_path: pathlib.Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         listen = f"127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(
@@ -102,7 +102,7 @@ class Broken(Adder):
         raise OSError("the application's own disk")
 
 
-async def test_what_a_stopped_node_says_of_each_call() -> None:
+async def test_a_stopped_node_reports_the_outcome_of_each_call() -> None:
     config = aioraft.Config(max_pending_proposals=1, election_timeout=0.3, heartbeat_interval=0.03)
     async with node(None, state_machine=Broken(), config=config) as one:
         await one.ready(timeout=10)
@@ -110,7 +110,7 @@ async def test_what_a_stopped_node_says_of_each_call() -> None:
         ends = await asyncio.gather(*calls, return_exceptions=True)
         assert [type(end) for end in ends] == [aioraft.FatalError] * 3
         outcomes = [getattr(end, "outcome", "-") for end in ends]
-        # The first was under way, the second waited for room, the third proposed nothing.
+        # The first call was in flight, the second waited for room in the queue, and the third was no proposal.
         assert outcomes == [aioraft.Outcome.UNKNOWN, aioraft.Outcome.NOT_COMMITTED, None]
         with pytest.raises(aioraft.FatalError) as late:
             await one.propose(b"3")

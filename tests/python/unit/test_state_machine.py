@@ -1,4 +1,4 @@
-"""aioraft.StateMachine: one instance, one node; plain methods."""
+"""aioraft.StateMachine: an instance belongs to one node, and its methods must not be async."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_a_snapshot_needs_its_restore() -> None:
     assert (has_snapshot(OneWay()), has_snapshot(Adder())) == (True, False)
 
 
-def test_what_is_durable_is_the_place_of_an_entry() -> None:
+def test_durable_applied_must_return_none_or_index_and_term() -> None:
     machine = Durable()
     for answer in (None, (1, 1), (7, 2)):
         machine.answer = answer
@@ -102,12 +102,12 @@ def test_a_state_machine_needs_apply() -> None:
         aioraft.StateMachine()  # type: ignore[abstract]
 
 
-def test_batches_are_an_override() -> None:
+def test_has_batch_detects_an_override_of_apply_batch() -> None:
     assert not has_batch(Adder())
     assert has_batch(BatchAdder())
 
 
-def test_it_is_tested_without_a_cluster() -> None:
+def test_a_state_machine_can_be_tested_without_a_cluster() -> None:
     entry = aioraft.Entry(1, 1, b"5", timestamp=2.5)
     assert (entry.index, entry.term, entry.data, entry.timestamp) == (1, 1, b"5", 2.5)
     assert entry.timestamp_ns == 2_500_000_000
@@ -116,7 +116,7 @@ def test_it_is_tested_without_a_cluster() -> None:
 
 
 @pytest.mark.asyncio
-async def test_an_entry_made_by_hand_is_as_good_as_a_replicas() -> None:
+async def test_an_entry_made_by_hand_equals_a_replicated_entry() -> None:
     async with Cluster(3, Adder) as cluster:
         await cluster.nodes[0].propose(b"5")
         await cluster.wait_agreement()

@@ -43,6 +43,7 @@ def arguments(method: Any) -> list[tuple[str, Any]]:
 
 
 def bounded(found: list[tuple[str, Any]]) -> list[tuple[str, Any]]:
+    """Replace the default `timeout=None` with the finite default of `aioraft.sync`."""
     return [
         (name, _wrapping.WAIT_S) if (name, default) == ("timeout", None) else (name, default) for name, default in found
     ]
@@ -78,7 +79,7 @@ def test_a_node_takes_what_the_asynchronous_one_does() -> None:
         assert theirs[name] in (hint, hint | None), name
 
 
-def test_every_ready_made_object_has_its_twin() -> None:
+def test_every_ready_made_object_has_a_blocking_version() -> None:
     ready_made = {
         name: kind
         for name in objects.__all__
@@ -104,11 +105,11 @@ class Prices(objects.Dict[float]):
 class BlockingPrices(aioraft.sync.Blocking, Prices): ...
 
 
-def test_a_class_with_the_mark_stands_for_the_one_that_nodes_have() -> None:
+def test_a_blocking_class_maps_to_its_replicated_class() -> None:
     assert _objects.without_blocking(BlockingPrices) is Prices
     assert _objects.without_blocking(aioraft.sync.Dict[float]) == objects.Dict[float]
 
 
-def test_programs_that_do_not_use_it_do_not_load_it() -> None:
+def test_importing_aioraft_does_not_load_sync() -> None:
     program = "import sys, aioraft; sys.exit('aioraft.sync' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], timeout=60, check=False).returncode == 0

@@ -96,12 +96,12 @@ function showLeaderships({ leaderships, names }) {
     nodeCell(leader, names),
     until == null ? "–" : duration(Math.min(until, now_s()) - at),
     count(term),
-  ]), "No leader has been seen since these nodes began.");
+  ]), "No leader has been seen since these nodes started.");
 }
 
 function showLocks({ locks: listed, clients, names }) {
   const { locks, found, held, more } = search.find(listed);
-  const none = search.text ? "No lock, holder or client is like that." : "Nothing is locked.";
+  const none = search.text ? "No lock, holder or client matches." : "Nothing is locked.";
   fill(byId("locks"), locks.map((lock) => [
     lock.name,
     TIMERS.includes(lock.kind) ? "timer" : lock.kind,

@@ -56,7 +56,7 @@ export class Groups {
         : group.leader == null ? "–" : this.names.short(group.leader),
       bytes(group.size_bytes),
       group.commands_per_s == null ? "–" : group.commands_per_s.toFixed(1),
-    ]), "No group is like that.");
+    ]), "No group matches.");
     text(this.section.querySelector(".total"), count(found));
   }
 }

@@ -15,10 +15,10 @@ export function verdict(cluster, members) {
 
 function withoutLiveNodes({ streams }) {
   const all = [...streams.values()];
-  const last = "What is below is what the nodes said last.";
+  const last = "The data below is the nodes' last report.";
   // A web server often starts before its node.
   if (all.some(({ isUp }) => isUp)) {
-    return { kind: "bad", headline: "No node has started", detail: `A process answers whose node is still starting. ${last}` };
+    return { kind: "bad", headline: "No node has started", detail: `A process answers, but its node is still starting. ${last}` };
   }
   const since = Math.max(...all.map(({ downSince }) => downSince));
   return { kind: "bad", headline: "No node answers", detail: `Since ${ago(since)}. ${last} This page tries again every second.` };
@@ -35,7 +35,7 @@ function ownNodeDownText({ streams: { own }, names }) {
 function forClient({ newest: { node }, leader, history, names }, ownDown) {
   const host = node.peers.find(({ connected }) => connected);
   const served = host ? ` ${capitaliseLabel(names.full(host.id))} serves this client.` : "";
-  const note = " The nodes' own dashboards show how they are.";
+  const note = " The nodes' own dashboards show their status.";
   if (leader == null) {
     return {
       kind: "bad",
@@ -58,7 +58,7 @@ function forEndedNodes({ live, names }, ownDown) {
     kind: "bad",
     headline: `${capitaliseLabel(ids.length > 1 ? names.all(ids) : names.short(ids[0]))} `
       + `${ids.length > 1 ? "have" : "has"} stopped`,
-    detail: `No node that runs answers this page, so the state of the cluster is not known here.${ownDown}`,
+    detail: `No running node answers this page, so the state of the cluster is not known here.${ownDown}`,
   };
 }
 

@@ -61,10 +61,10 @@ function changes({ live, lead, names }, members) {
   if (leaving.length) messages.push(`${names.all(leaving)} ${leaving.length > 1 ? "are" : "is"} about to end`);
   for (const { id, votes, connected, matched, state } of lead?.node.peers ?? []) {
     const missing = matched == null ? 0 : lead.node.last_index - matched;
-    if (state === "snapshot") messages.push(`${names.full(id)} is sent the whole state`);
+    if (state === "snapshot") messages.push(`${names.full(id)} is receiving a snapshot`);
     else if (!votes && !connected) messages.push(`${names.full(id)} was added, and has not joined`);
     else if (!votes && missing > LAG_OF_A_BUSY_NODE) {
-      messages.push(`${names.full(id)} gets ${count(missing)} entries before it can vote`);
+      messages.push(`${names.full(id)} needs ${count(missing)} entries before it can vote`);
     }
   }
   const versions = [...new Set(live.map(({ node }) => node.version))].sort();

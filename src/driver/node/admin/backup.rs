@@ -94,7 +94,7 @@ impl Driver {
             )),
             // The id of a group is the index of the entry that has created it (rule G1).
             None if group <= engine.applied() => Ok(false),
-            None => refused(format!("node {me} is behind, and has not got it yet: try again")),
+            None => refused(format!("node {me} is behind, and does not know the group yet: try again")),
         }
     }
 
@@ -157,7 +157,7 @@ impl Driver {
         let in_use = replica.map_or_else(Vec::new, |replica| replica.engine.snapshots_in_use());
         let name: Option<SnapshotName> =
             in_use.into_iter().filter(|name| name.index >= index).min_by_key(|name| name.index);
-        let name = name.ok_or_else(|| refused("the snapshot is gone already: try again".into()))?;
+        let name = name.ok_or_else(|| refused("the snapshot has already been removed: try again".into()))?;
         let file = self.data.snapshots.open(&name).map_err(|error| refused(error.to_string()))?;
         self.admin_calls.backups.keep_open(caller.connection, Arc::clone(&file));
         Ok(file)

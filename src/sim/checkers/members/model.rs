@@ -57,7 +57,7 @@ pub enum EntryOutcome {
     /// The entry was skipped: it is not a command, repeats one, or comes from a node that is not a member.
     Nothing,
     /// It took effect.
-    Took,
+    Applied,
     /// The members were already as requested.
     Same,
     /// The change is impossible.
@@ -99,19 +99,19 @@ impl ModelMembers {
         ];
         for (what, expected, actual) in parts {
             if !(expected.len() == actual.len() && actual.iter().all(|id| expected.contains(id))) {
-                return Err(format!("its {what} are {actual:?}, and the log says {expected:?}"));
+                return Err(format!("its {what} are {actual:?}, but the log says {expected:?}"));
             }
         }
         if self.members != membership.members {
-            return Err(format!("its members are {:?}, and the log says {:?}", membership.members, self.members));
+            return Err(format!("its members are {:?}, but the log says {:?}", membership.members, self.members));
         }
         let retired = membership.retired.intervals();
         if !retired.iter().flat_map(|(first, last)| *first..=*last).eq(self.retired.iter().copied()) {
-            return Err(format!("removed are {retired:?} as it knows, and the log says {:?}", self.retired));
+            return Err(format!("its removed ids are {retired:?}, but the log says {:?}", self.retired));
         }
         let (expected, actual) = ((self.incarnation, self.version), (membership.incarnation, membership.version));
         if expected != actual {
-            return Err(format!("its incarnation and version are {actual:?}, and the log says {expected:?}"));
+            return Err(format!("its incarnation and version are {actual:?}, but the log says {expected:?}"));
         }
         Ok(())
     }
@@ -171,7 +171,7 @@ impl ModelMembers {
             }
         }
         self.members = draft.members;
-        (EntryOutcome::Took, self.retire_absent_members(index))
+        (EntryOutcome::Applied, self.retire_absent_members(index))
     }
 }
 
@@ -324,7 +324,7 @@ impl Model {
             EntryEffect::Command(header) | EntryEffect::Changes(header, ..) if !self.admit_command(header) => {
                 return EntryOutcome::Nothing
             }
-            EntryEffect::Command(_) => return EntryOutcome::Took,
+            EntryEffect::Command(_) => return EntryOutcome::Applied,
             EntryEffect::Changes(_, None, _) => return EntryOutcome::Refused,
             EntryEffect::Changes(_, Some(changes), raft_changes) => self.state.change(index, changes, raft_changes),
         };

@@ -59,15 +59,15 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
     let damaged = |detail: &str| BackupError::from(StorageError::damaged(path, detail));
     let contents = contents.ok_or_else(|| damaged("its end is missing or damaged"))?;
     let BackupContents { format, files, removed, without_copy } = contents;
-    let (mut first, mut groups, mut begin) = (None, Vec::new(), 0_u64);
+    let (mut first, mut groups, mut start) = (None, Vec::new(), 0_u64);
     for name in files {
-        let front = if first.is_none() { format::with_version(&head, format).to_vec() } else { Vec::new() };
-        let section = Section { file: blob.clone(), start: begin, bytes: name.bytes, original_head: front };
+        let original_head = if first.is_none() { format::with_version(&head, format).to_vec() } else { Vec::new() };
+        let section = Section { file: blob.clone(), start, bytes: name.bytes, original_head };
         let file = open_section(path, section.clone())?;
         if *file.name() != name {
-            return Err(damaged(&format!("the snapshot of group {} in it is another one", name.group)));
+            return Err(damaged(&format!("the snapshot of group {} in it is not the listed one", name.group)));
         }
-        begin = begin.saturating_add(name.bytes);
+        start = start.saturating_add(name.bytes);
         match first {
             None => first = Some(file),
             Some(_) => groups.push((name, section)),

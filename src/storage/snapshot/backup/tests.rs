@@ -103,7 +103,7 @@ fn damage_anywhere_in_a_backup_with_groups_is_noticed() {
     let (begin, end) = (first.1.len(), bytes.len() - first.1.len() - five.1.len() - six.1.len());
     assert_eq!(five.1.len(), six.1.len());
     let swapped = [&bytes[..begin], &six.1, &five.1, &bytes[bytes.len() - end..]].concat();
-    assert!(refused(&swapped).contains("the snapshot of group 5 in it is another one"));
+    assert!(refused(&swapped).contains("the snapshot of group 5 in it is not the listed one"));
     fs::write(&file, &bytes).unwrap();
     assert!(open(&file).is_ok());
 }
@@ -125,7 +125,7 @@ fn an_interrupted_snapshot_file_is_overwritten_by_the_next() {
 }
 
 #[test]
-fn what_breaks_off_or_is_damaged_leaves_the_last_backup() {
+fn an_interrupted_or_damaged_backup_leaves_the_previous_one_intact() {
     let (dir, (name, bytes)) = (tempfile::tempdir().unwrap(), snapshot());
     let file = dir.path().join("monday");
     fs::write(&file, &bytes).unwrap();
