@@ -97,7 +97,9 @@ async def _refuse_other_names(request: web.Request, handler: Handler) -> web.Str
     """
     host = request.url.host or ""
     if host != "localhost" and not is_loopback(host):
-        raise web.HTTPForbidden(text=f"send this to 127.0.0.1, not at {host}; with http.token any host is accepted")
+        raise web.HTTPForbidden(
+            text=f"send this to 127.0.0.1, not to the host name {host}; with http.token any host is accepted"
+        )
     return await handler(request)
 
 
